@@ -27,7 +27,8 @@ pub(crate) fn spawn_tasks(
     tasks.spawn(run_streams(Arc::clone(engine), report_health));
     let alerts = publish_alerts(Arc::clone(engine), Arc::clone(sessions), Arc::clone(node));
     tasks.spawn(run_critical("process alerts", alerts));
-    tasks.spawn(run_critical("memory alert", report_excess_memory(Arc::clone(node), budget.total)));
+    let memory_alert = report_excess_memory(Arc::clone(node), Arc::clone(engine), budget.total);
+    tasks.spawn(run_critical("memory alert", memory_alert));
     tasks
 }
 

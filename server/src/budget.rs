@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cluster::{MemoryUse, Node, Settings};
 use model::AlertKind;
+use sql::statement::Engine;
 use sql_context::memory::QueryMemory;
 
 use crate::config::Config;
@@ -19,7 +20,7 @@ use crate::size::{Size, format_bytes, machine_memory, percent_of};
 /// The memory that the process may use, in percent of its budget.
 const TOLERATED_PERCENT: u64 = 120;
 /// The time between two checks for the `memory` alert.
-const ALERT_INTERVAL: Duration = Duration::from_secs(2);
+const ALERT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The share of each component, in percent of the budget after [`BASELINE_BYTES`] is subtracted.
 struct Shares {
@@ -139,16 +140,7 @@ impl MemoryBudget {
 
     /// Updates the metrics for the memory use and the limit of each component.
     pub(crate) fn update_metrics(&self, stored: &MemoryUse, queries: &QueryMemory) {
-        let held = [
-            ("memtables", stored.memtables),
-            ("block_cache", stored.block_cache),
-            ("headers", stored.headers),
-            ("log", stored.log),
-            ("series", stored.series),
-            ("queries", queries.queries),
-            ("staging", queries.staging),
-        ];
-        for (part, bytes) in held.into_iter().chain([("resident", resident_bytes())]) {
+        for (part, bytes) in list_parts(stored, queries).into_iter().chain([("resident", resident_bytes())]) {
             metrics::gauge!("marigraph_memory_bytes", "part" => part).set(bytes as f64);
         }
         for (part, bytes) in self.components().into_iter().chain([("series", self.series), ("resident", self.total)]) {
@@ -161,6 +153,20 @@ impl MemoryBudget {
         metrics::gauge!("marigraph_temp_files").set(queries.files as f64);
         metrics::gauge!("marigraph_temp_limit_bytes").set(queries.spilled_max as f64);
     }
+}
+
+/// Returns the name and the memory use of each part of the budget.
+fn list_parts(stored: &MemoryUse, queries: &QueryMemory) -> [(&'static str, u64); 8] {
+    [
+        ("memtables", stored.memtables),
+        ("scans", stored.scans),
+        ("block_cache", stored.block_cache),
+        ("headers", stored.headers),
+        ("log", stored.log),
+        ("series", stored.series),
+        ("queries", queries.queries),
+        ("staging", queries.staging),
+    ]
 }
 
 const COLD_CACHE_BYTES_MIN: u64 = 4 << 20;
@@ -235,20 +241,39 @@ impl Config {
 }
 
 /// Raises the `memory` alert whenever the process exceeds [`TOLERATED_PERCENT`] percent of `budget`. Never returns.
-pub(crate) async fn report_excess_memory(node: Arc<Node>, budget: u64) {
+pub(crate) async fn report_excess_memory(node: Arc<Node>, engine: Arc<Engine>, budget: u64) {
+    let memory = engine.memory();
     loop {
         let used = anonymous_bytes();
+        memory.unread().set_over_budget(used > budget);
         let message = (used > percent_of(budget, TOLERATED_PERCENT)).then(|| {
-            format!(
-                "the server uses {} MiB of memory, although its budget is {} MiB. Too many child tables can cause \
-                 this: drop unused tables, add dnodes, or raise the setting memory",
-                used >> 20,
-                budget >> 20
-            )
+            let parts = list_parts(&node.memory(), &memory.usage());
+            describe_excess(used, budget, &parts, memory.unread().count_paused())
         });
         node.set_alert(AlertKind::Memory, message);
         tokio::time::sleep(ALERT_INTERVAL).await;
     }
+}
+
+/// Returns the message of the `memory` alert. `paused` is the number of queries that wait for their clients.
+fn describe_excess(used: u64, budget: u64, parts: &[(&str, u64)], paused: usize) -> String {
+    let (largest, bytes) = parts.iter().copied().max_by_key(|(_, bytes)| *bytes).unwrap_or_default();
+    let unaccounted = used.saturating_sub(parts.iter().map(|(_, bytes)| bytes).sum());
+    let advice = if largest == "series" && bytes > unaccounted {
+        "Drop unused child tables, add dnodes, or raise the setting memory".to_owned()
+    } else if paused > 0 {
+        format!("Close unread cursors and results ({paused} now), or raise the setting memory")
+    } else {
+        "Raise the setting memory, or run fewer connections and queries".to_owned()
+    };
+    format!(
+        "the server uses {} MiB of memory, although its budget is {} MiB. The largest part is {largest} with {} MiB, \
+         and {} MiB belong to no part. {advice}",
+        used >> 20,
+        budget >> 20,
+        bytes >> 20,
+        unaccounted >> 20
+    )
 }
 
 /// Returns the resident anonymous memory of the process in bytes, which excludes mapped files such as the program's
@@ -293,6 +318,16 @@ mod tests {
         );
         let small = MemoryBudget::compute(&Config::default(), 200 << 20).unwrap_err();
         assert!(small.ends_with("of the 200 MiB available here, so increase the setting \"memory\""), "{small}");
+    }
+
+    #[test]
+    fn the_alert_blames_child_tables_only_if_they_take_the_memory() {
+        let describe = |series: u64, paused| {
+            describe_excess(700 << 20, 512 << 20, &[("series", series << 20), ("scans", 80 << 20)], paused)
+        };
+        assert!(describe(500, 3).contains("series with 500 MiB, and 120 MiB belong to no part. Drop unused child"));
+        assert!(describe(20, 3).contains("scans with 80 MiB, and 600 MiB belong to no part. Close unread cursors"));
+        assert!(!describe(100, 0).contains("child tables"));
     }
 
     #[test]

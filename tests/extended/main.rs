@@ -39,6 +39,7 @@ mod logins;
 mod memory;
 mod notifications;
 mod object_stores;
+mod open_reads;
 mod operations;
 mod parameters;
 mod parquet;

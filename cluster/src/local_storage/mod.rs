@@ -26,6 +26,8 @@ use boot::BootState;
 pub struct MemoryUse {
     /// Rows that have not been flushed yet.
     pub memtables: u64,
+    /// Flushed rows and buffers that open scans and snapshots hold.
+    pub scans: u64,
     /// The block cache, with RocksDB's write buffers and indices.
     pub block_cache: u64,
     /// Cached block headers.
@@ -93,10 +95,27 @@ impl LocalStorage {
         self.admission.reserve_memtable(self.env.memtables(), bytes, deadline).await
     }
 
+    /// Keeps open scans and snapshots within their share of memory, until shutdown.
+    pub(crate) async fn limit_open_reads(self: Arc<Self>) {
+        let pause = std::time::Duration::from_millis(self.context.settings.background_ms);
+        let mut has_reads = false;
+        while self.context.sleep_unless_stopping(if has_reads { storage::vnode::READ_GRACE } else { pause }).await {
+            has_reads = !self.env.open_reads().is_empty();
+            if has_reads {
+                let (env, directory) = (Arc::clone(&self.env), self.context.settings.data_dir.join("temp"));
+                let work = crate::world::run_blocking(move || env.limit_open_reads(&directory));
+                if let Some(Err(error)) = self.context.unless_stopping(work).await {
+                    tracing::warn!(%error, "could not limit the memory of open scans");
+                }
+            }
+        }
+    }
+
     /// Returns the current memory use of the memtables, the caches and the WAL.
     pub(crate) fn memory(&self) -> MemoryUse {
         MemoryUse {
             memtables: self.env.memtables().used_bytes(),
+            scans: self.env.memtables().retained_bytes(),
             block_cache: self.env.block_cache_bytes(),
             headers: self.env.header_bytes(),
             series: self.env.series().used_bytes(),

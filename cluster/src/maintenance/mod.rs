@@ -90,7 +90,7 @@ impl MaintenanceService {
             let replicas = self.vnodes.replicas();
             let pinning: BTreeMap<VgroupId, u64> = self.storage.wal.pinning_groups().into_iter().collect();
             for vnode in replicas.iter().filter_map(|replica| replica.shard.vnode().ok()) {
-                vnode.expire_snapshots(tokio::time::Instant::now().into_std());
+                vnode.snapshots().expire(tokio::time::Instant::now().into_std());
             }
             self.flush_due_vnodes(&replicas, &pinning, &mut unflushed_since).await;
             if is_flush_requested {

@@ -402,6 +402,7 @@ impl Node {
         self.context.spawn_to_completion("leader handoff", self.handoff.clone().step_down_while_unfit());
         self.context.spawn_to_completion("vnodes", self.vnodes.clone().follow_catalog());
         self.context.spawn_to_completion("maintenance", self.maintenance.clone().run());
+        self.context.spawn_to_completion("open reads", self.storage.clone().limit_open_reads());
         let network = Arc::clone(&self.context.world.network);
         self.context.spawn_service("links", async move { network.monitor_links().await });
         self.context.spawn_service("log retention", self.status.log_retention.clone().run());

@@ -9,7 +9,7 @@ use futures::stream;
 use model::scan::{RowStream, ScanRequest, cell_bytes};
 use storage::Halt;
 use storage::vnode::ReadPoint;
-use storage::vnode::{Batches, ScanParts, Vnode};
+use storage::vnode::{Batches, OpenReads, QueuedBatch, ReadAhead, ScanParts, Vnode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
 
@@ -55,16 +55,17 @@ pub(super) async fn start_scan(
     }
 
     let open = move || -> Result<RowStream, Halt> {
+        let reads = Arc::clone(vnode.open_reads());
         if *CORES > 1
             && let Some(parts) = vnode.divide_scan(&request, &point, *CORES)
         {
-            let scan = ParallelScan { parts, running: VecDeque::new(), part_rows: PART_ROWS_MIN };
+            let scan = ParallelScan { parts, running: VecDeque::new(), part_rows: PART_ROWS_MIN, reads };
             return Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
                 Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
             })));
         }
 
-        let scan = PrefetchingScan::new(read_batches(vnode.scan_at(request, &point)?, FIRST_TASK)?);
+        let scan = PrefetchingScan::new(read_batches(vnode.scan_at(request, &point)?, FIRST_TASK, &reads)?, reads);
         Ok(Box::pin(stream::try_unfold(scan, |mut scan| async {
             Ok(scan.next_batch().await?.map(|batch| (batch, scan)))
         })))
@@ -75,7 +76,8 @@ pub(super) async fn start_scan(
 /// Starts a scan whose time range includes cold runs. It first tries without the store, because it must not queue
 /// behind hanging scans if recent or cached rows answer it.
 async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest, point: ReadPoint) -> Result<RowStream, ReplicaError> {
-    let start = move || read_batches(vnode.scan_at(request, &point)?, FIRST_TASK);
+    let reads = Arc::clone(vnode.open_reads());
+    let start = move || read_batches(vnode.scan_at(request, &point)?, FIRST_TASK, vnode.open_reads());
     let worker = super::cold_access::ColdWorker::default();
     let access = Arc::clone(&worker.0);
     let attempt = start.clone();
@@ -88,15 +90,18 @@ async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest, point: ReadPoi
     // The wait is part of the stream, because the router gives up on a replica that is slow to start one.
     let restart = first_output.is_none().then_some(start);
     Ok(Box::pin(stream::try_unfold(
-        (worker, first_output.unwrap_or_default(), restart),
-        |(worker, mut output, mut restart)| async {
+        (worker, first_output.unwrap_or_default(), restart, reads),
+        |(worker, mut output, mut restart, reads)| async {
             if let Some(start) = restart.take() {
                 output = worker.run(start).await?;
             }
-            if let Some(rest) = output.rest.take_if(|_| output.batches.is_empty()) {
-                output = worker.run(|| read_batches(rest, SCAN_TASK)).await?;
+            let mut batch = output.pop().await?;
+            if let Some(rest) = output.rest.take_if(|_| batch.is_none()) {
+                let reads = Arc::clone(&reads);
+                output = worker.run(move || read_batches(rest, SCAN_TASK, &reads)).await?;
+                batch = output.pop().await?;
             }
-            Ok(output.batches.pop_front().map(|batch| (batch, (worker, output, restart))))
+            Ok(batch.map(|batch| (batch, (worker, output, restart, reads))))
         },
     )))
 }
@@ -104,54 +109,78 @@ async fn start_cold_scan(vnode: Arc<Vnode>, request: ScanRequest, point: ReadPoi
 /// The output of one blocking task.
 #[derive(Default)]
 struct TaskOutput {
-    batches: VecDeque<RecordBatch>,
+    batches: Option<ReadAhead>,
+    /// Whether the batches are too large to read further ahead.
+    is_wide: bool,
     /// The remainder of the scan, unless it is complete or another task has taken it.
     rest: Option<Batches>,
 }
 
-fn read_batches(mut scan: Batches, limit: TaskLimit) -> Result<TaskOutput, Halt> {
+impl TaskOutput {
+    async fn pop(&mut self) -> model::Result<Option<RecordBatch>> {
+        let Some(batches) = &self.batches else { return Ok(None) };
+        let queued = batches.pop().map_err(halt_to_error)?;
+        match queued {
+            Some(QueuedBatch::Ready(batch)) => Ok(Some(batch)),
+            Some(QueuedBatch::Stored(batch)) => {
+                let read = run_blocking(move || batch.read()).await.map_err(model::Error::internal)?;
+                read.map(Some).map_err(halt_to_error)
+            }
+            None => Ok(None),
+        }
+    }
+}
+
+fn read_batches(mut scan: Batches, limit: TaskLimit, reads: &Arc<OpenReads>) -> Result<TaskOutput, Halt> {
     let mut batches = VecDeque::new();
     let mut rows = 0;
     let mut bytes = 0;
-    while let Some(batch) = scan.next().transpose()? {
+    let rest = loop {
+        let Some(batch) = scan.next().transpose()? else { break None };
         // An empty batch follows a lot of work without output. Return, because the consumer may be gone.
         let is_empty = batch.num_rows() == 0;
         rows += batch.num_rows();
         bytes += batch.get_array_memory_size();
         batches.push_back(batch);
         if is_empty || rows >= limit.rows || bytes >= limit.bytes {
-            return Ok(TaskOutput { batches, rest: Some(scan) });
+            break Some(scan);
         }
-    }
-    Ok(TaskOutput { batches, rest: None })
+    };
+    let is_wide = batches.iter().map(cell_bytes).sum::<usize>() > PREFETCH_BYTES_MAX;
+    Ok(TaskOutput { batches: Some(ReadAhead::new(batches, reads)), is_wide, rest })
 }
 
 type ReadTask = JoinHandle<Result<TaskOutput, Halt>>;
 
-fn spawn_read(scan: Batches, limit: TaskLimit) -> ReadTask {
-    run_blocking(move || read_batches(scan, limit))
+fn spawn_read(scan: Batches, limit: TaskLimit, reads: &Arc<OpenReads>) -> ReadTask {
+    let reads = Arc::clone(reads);
+    run_blocking(move || read_batches(scan, limit, &reads))
 }
 
 /// A scan that reads one task ahead of its consumer.
 struct PrefetchingScan {
     output: TaskOutput,
     prefetch: Option<ReadTask>,
+    reads: Arc<OpenReads>,
 }
 
 impl PrefetchingScan {
-    fn new(mut output: TaskOutput) -> Self {
-        let is_wide = output.batches.iter().map(cell_bytes).sum::<usize>() > PREFETCH_BYTES_MAX;
-        let prefetch = output.rest.take_if(|_| !is_wide).map(|rest| spawn_read(rest, SCAN_TASK));
-        Self { output, prefetch }
+    fn new(mut output: TaskOutput, reads: Arc<OpenReads>) -> Self {
+        let prefetch = output.rest.take_if(|_| !output.is_wide).map(|rest| spawn_read(rest, SCAN_TASK, &reads));
+        Self { output, prefetch, reads }
     }
 
     async fn next_batch(&mut self) -> model::Result<Option<RecordBatch>> {
-        while self.output.batches.is_empty()
-            && let Some(task) = self.prefetch.take().or_else(|| Some(spawn_read(self.output.rest.take()?, SCAN_TASK)))
-        {
-            *self = Self::new(task.await.map_err(model::Error::internal)?.map_err(halt_to_error)?);
+        loop {
+            if let Some(batch) = self.output.pop().await? {
+                return Ok(Some(batch));
+            }
+            let task =
+                self.prefetch.take().or_else(|| Some(spawn_read(self.output.rest.take()?, SCAN_TASK, &self.reads)));
+            let Some(task) = task else { return Ok(None) };
+            let output = task.await.map_err(model::Error::internal)?.map_err(halt_to_error)?;
+            *self = Self::new(output, Arc::clone(&self.reads));
         }
-        Ok(self.output.batches.pop_front())
     }
 }
 
@@ -161,6 +190,7 @@ struct ParallelScan {
     parts: ScanParts,
     /// The size of the next part. It adapts to the width of the rows and to the share that passes the conditions.
     part_rows: usize,
+    reads: Arc<OpenReads>,
 }
 
 /// A part of a [`ParallelScan`] that has been started.
@@ -202,7 +232,8 @@ impl ParallelScan {
                 Err(_) => break,
             };
             let Some(batches) = self.parts.next_part(self.part_rows)? else { break };
-            let scan = PrefetchingScan { output: TaskOutput::default(), prefetch: Some(spawn_read(batches, limit)) };
+            let prefetch = Some(spawn_read(batches, limit, &self.reads));
+            let scan = PrefetchingScan { output: TaskOutput::default(), prefetch, reads: Arc::clone(&self.reads) };
             self.running.push_back(RunningPart { scan, rows: self.part_rows, returned_bytes: 0, _permit: permit });
         }
         Ok(())

@@ -226,7 +226,7 @@ fn group_by_window(layout: &ChunkLayout, columns: &[WriteColumn], rows: usize) -
 }
 
 /// Returns the distinct values that the ascending function `classify` has for the keys of `rows`.
-fn classify_keys<T: Copy + Ord>(rows: &MemChunk, classify: impl Fn(i64) -> T) -> BTreeSet<T> {
+pub(super) fn classify_keys<T: Copy + Ord>(rows: &MemChunk, classify: impl Fn(i64) -> T) -> BTreeSet<T> {
     let mut classes = BTreeSet::from([rows.key_range.min, rows.key_range.max].map(&classify));
     if classes.len() > 1 {
         let mut last = None;

@@ -126,7 +126,7 @@ impl Vnode {
             options,
             budget_usage,
             windows: VnodeWindows::new(&env.windows),
-            snapshots: super::ReadSnapshots::new(env.memtables()),
+            snapshots: super::ReadSnapshots::default(),
             series_usage: SeriesUsage::new(env.series(), &state.series),
             env,
             store,

@@ -156,6 +156,7 @@ pub struct StorageEnv {
     headers: Arc<HeaderCache>,
     pub(super) windows: Arc<WindowCache>,
     memtables: Arc<MemtableBudget>,
+    open_reads: Arc<super::OpenReads>,
     series: Arc<SeriesMemory>,
     /// The free space tracker of the disk. If it is unset, space is unlimited.
     space: OnceLock<Arc<DiskSpace>>,
@@ -225,6 +226,7 @@ impl StorageEnv {
             windows: WindowCache::new(&headers),
             headers,
             memtables: MemtableBudget::new(options.memtable_bytes_max),
+            open_reads: Arc::default(),
             series: SeriesMemory::new(options.series_bytes),
             space: OnceLock::new(),
             cold: Arc::default(),
@@ -249,6 +251,7 @@ impl StorageEnv {
             windows: WindowCache::new(&headers),
             headers,
             memtables: MemtableBudget::new(1 << 30),
+            open_reads: Arc::default(),
             series: SeriesMemory::new(1 << 30),
             space: OnceLock::new(),
             cold: Arc::default(),
@@ -368,6 +371,12 @@ impl StorageEnv {
     #[must_use]
     pub fn memtables(&self) -> &Arc<MemtableBudget> {
         &self.memtables
+    }
+
+    /// Returns the open scans and snapshots of all vnodes.
+    #[must_use]
+    pub fn open_reads(&self) -> &Arc<super::OpenReads> {
+        &self.open_reads
     }
 
     /// Returns the memory that the tables of all vnodes share.

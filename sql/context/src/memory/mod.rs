@@ -4,6 +4,7 @@
 
 pub mod admission;
 pub mod query_context;
+pub mod unread;
 mod users;
 
 use std::path::PathBuf;
@@ -18,6 +19,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use tokio::runtime::Handle;
 
 use admission::{Admission, QueryPool};
+use unread::UnreadResults;
 
 /// The bytes of read buffer for each temporary file that a sort merges. They are not included in the memory that the
 /// merge reserves for its batches.
@@ -110,6 +112,7 @@ pub struct SqlMemory {
     staging_max: usize,
     partitions: usize,
     admission: Arc<Admission>,
+    unread: Arc<UnreadResults>,
     spilled: Arc<AtomicU64>,
 }
 
@@ -167,7 +170,8 @@ impl SqlMemory {
         let pool = users::StagingPool::new(staging_max);
         let runtime = runtime.build_arc()?;
         let staging = pool.open_account(model::access::ROOT, true);
-        Ok(Self { runtime, staging, pool, staging_max, partitions, admission, spilled: Arc::default() })
+        let unread = Arc::new(UnreadResults::new(settings.memory_bytes));
+        Ok(Self { runtime, staging, pool, staging_max, partitions, admission, unread, spilled: Arc::default() })
     }
 
     /// Returns a handle to the same memory that charges staged rows and temporary files to `user`.
@@ -208,6 +212,11 @@ impl SqlMemory {
     /// Returns the admission control, which decides which queries may run and how much memory they get.
     pub fn admission(&self) -> &Arc<Admission> {
         &self.admission
+    }
+
+    /// Returns the limits on results that clients have not read.
+    pub fn unread(&self) -> &UnreadResults {
+        &self.unread
     }
 
     /// Returns DataFusion's runtime environment for queries.

@@ -94,6 +94,16 @@ impl MergedRows {
         Cells { values, absent: if_any_set(absent) }
     }
 
+    /// Builds the values of a column so that they do not keep the whole array of a memtable chunk in memory.
+    pub(crate) fn detached_column(&self, at: usize, scan_column: &ScanColumn) -> ArrayRef {
+        let values = self.column(at, scan_column).values;
+        if self.items.len() != 1 || !self.segments.iter().any(|segment| segment.shares_cells) {
+            return values;
+        }
+        // A single array would not be copied.
+        arrow::compute::concat(&[&*values, &*values.slice(0, 0)]).expect("both parts have one type")
+    }
+
     /// Returns the scan's column number `at` as slices of the merge's input arrays, ready to be concatenated. Returns
     /// `None` if it must be copied row by row instead, for example because the slices would be very short or some cell
     /// was never written.

@@ -34,6 +34,25 @@ pub(crate) trait Source: Send {
     /// Reads the next batch of sorted rows. `None` only means that the data examined had no matching rows: the source
     /// is exhausted when [`Source::bound`] returns `None`.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt>;
+
+    /// Returns false if the rows of a block that overlaps nothing may get other keys within its range.
+    fn has_true_keys(&self) -> bool {
+        true
+    }
+
+    /// Estimates the memory of what it has not yielded yet.
+    fn working_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// The rows that a merge has not returned yet.
+pub(crate) enum MergeRest {
+    /// The rows from this sid and key on, in the order of the merge.
+    From(u32, i64),
+    Nothing,
+    /// No sid and key separate them from the returned rows. The next batch ends as soon as some do.
+    Unknown,
 }
 
 /// A merge input that yields one batch of rows that is already in memory, and then ends.
@@ -46,6 +65,10 @@ impl Source for SingleSegment {
 
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
         Ok(self.0.take())
+    }
+
+    fn working_bytes(&self) -> usize {
+        self.0.as_deref().map_or(0, Segment::own_bytes)
     }
 }
 
@@ -234,6 +257,12 @@ pub(crate) struct SeriesMerge {
     bytes_max: usize,
     /// Tells which versions of a row must stay separate in the output. With `None`, all versions are combined.
     gaps: Option<VersionGaps>,
+    /// The sid and key of the last row that was taken.
+    last_place: Option<(u32, i64)>,
+    /// Whether that row may be in the middle of a block without [true keys](Source::has_true_keys).
+    is_inside_block: bool,
+    /// Whether batches end wherever [`SeriesMerge::find_rest`] may have an answer.
+    is_stopping: bool,
 }
 
 impl SeriesMerge {
@@ -246,6 +275,9 @@ impl SeriesMerge {
             idle: 0,
             bytes_max: BATCH_BYTES,
             gaps: None,
+            last_place: None,
+            is_inside_block: false,
+            is_stopping: false,
         };
         for (at, source) in sources.into_iter().enumerate() {
             merge.heads.extend(source.bound().map(|bound| Reverse((bound, at))));
@@ -282,6 +314,10 @@ impl SeriesMerge {
                 continue;
             }
 
+            if self.is_stopping && picks.rows > 0 && !self.is_inside_block {
+                break;
+            }
+
             // The head of an input that is not loaded is only a lower bound, so load it and look again.
             let Some(Reverse((place, at))) = self.heads.peek().copied() else { break };
             if self.cursors[at].segment.is_none() {
@@ -303,6 +339,9 @@ impl SeriesMerge {
                     self.push_versions(&mut versions, &mut picks);
                 }
             } else {
+                // To stop, take only the other rows with the timestamp of a composite key.
+                let is_finishing_key = self.is_stopping && self.last_place == Some(place);
+                let next = if is_finishing_key { Some((place.0, place.1.saturating_add(1))) } else { next };
                 self.take_span(
                     at,
                     next.map(|next| move |segment: &Segment, row| segment.row_key(row) < next),
@@ -316,6 +355,24 @@ impl SeriesMerge {
             }
         }
         Ok(picks)
+    }
+
+    /// Tells where another merge can continue this one.
+    pub(crate) fn find_rest(&mut self) -> MergeRest {
+        self.is_stopping = true;
+        match self.heads.peek() {
+            _ if self.is_inside_block || !self.ties.is_empty() => MergeRest::Unknown,
+            Some(Reverse((place, _))) if Some(*place) <= self.last_place => MergeRest::Unknown,
+            Some(Reverse(((sid, key), _))) => MergeRest::From(*sid, *key),
+            None => MergeRest::Nothing,
+        }
+    }
+
+    /// Estimates the memory that dropping the merge frees.
+    pub(crate) fn working_bytes(&self) -> usize {
+        let measure =
+            |cursor: &Cursor| cursor.source.working_bytes() + cursor.segment.as_deref().map_or(0, Segment::own_bytes);
+        self.cursors.iter().map(measure).sum()
     }
 
     /// Moves the versions of one row to the output.
@@ -451,6 +508,7 @@ impl SeriesMerge {
         let end = is_before.map_or(stop, |is_before| gallop(start + 1, stop, |row| is_before(&segment, row)));
         picks.push_span(at, &segment, start, end - start);
         self.advance(at, end);
+        self.is_inside_block = end == stop && end < segment.rows() && !self.cursors[at].source.has_true_keys();
     }
 
     /// Moves input `at` to `row` of its current batch, and puts the input back on the merge heap. A batch with no rows
@@ -458,6 +516,8 @@ impl SeriesMerge {
     fn advance(&mut self, at: usize, row: usize) {
         let cursor = &mut self.cursors[at];
         cursor.row = row;
+        self.last_place = cursor.segment.as_ref().map(|segment| segment.row_key(row - 1));
+        self.is_inside_block = false;
         let place = match &cursor.segment {
             Some(segment) if row < segment.rows() => Some(segment.row_key(row)),
             _ => {

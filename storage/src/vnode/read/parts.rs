@@ -9,11 +9,13 @@ use model::aggregate::AggregateRequest;
 use model::scan::{ColumnFilter, Order, RowsRequest, ScanRequest, ValueTest};
 
 use crate::halt::Halt;
+use crate::vnode::open_reads::{OpenScan, Reader, ReaderHandle};
 use crate::vnode::read::aggregate::Aggregation;
 use crate::vnode::read::aggregate::refresh::{Refresh, RefreshPart};
 use crate::vnode::read::aggregate::states::RangeEnd;
-use crate::vnode::read::scan::{PinnedScan, RowsScan, ScanInput};
+use crate::vnode::read::scan::{RowsScan, ScanInput};
 use crate::vnode::read::segment::SeriesFilter;
+use crate::vnode::read::view::View;
 use crate::vnode::{Batches, Vnode};
 
 /// The number of stored rows from which a scan is divided.
@@ -21,6 +23,12 @@ const DIVIDED_ROWS_MIN: u64 = if cfg!(test) { 1 } else { 200_000 };
 
 /// The unread rest of a divided scan. Its parts, concatenated in order, answer the request.
 pub struct ScanParts {
+    unread: ReaderHandle<UnreadParts>,
+    schema: SchemaRef,
+    vnode: Arc<Vnode>,
+}
+
+struct UnreadParts {
     /// Its series are those being read.
     input: ScanInput,
     rows: RowsRequest,
@@ -35,7 +43,12 @@ pub struct ScanParts {
     cached: Option<Batches>,
     refresh: Option<RefreshPart>,
     started_parts: usize,
-    vnode: Arc<Vnode>,
+}
+
+impl Reader for UnreadParts {
+    fn views(&mut self) -> Vec<&mut View> {
+        vec![&mut self.input.view]
+    }
 }
 
 impl Vnode {
@@ -81,7 +94,7 @@ impl Vnode {
             aggregate.map(|request| Refresh::plan(&self.windows, &mut input, request)).transpose().ok()?.flatten();
         let series_rows = estimate_series_rows(&input, rows.range)?;
 
-        Some(ScanParts {
+        let parts = UnreadParts {
             cached: refresh.as_ref().map(|refresh| refresh.read_cached(&input)),
             refresh,
             unread: TimeRange::NONE,
@@ -92,8 +105,9 @@ impl Vnode {
             alternatives: if let ScanRequest::AnyOf(_, filters) = request { filters.clone() } else { Vec::new() },
             aggregate: aggregate.cloned(),
             started_parts: 0,
-            vnode,
-        })
+        };
+        let schema = aggregate.map_or_else(|| rows.schema(), AggregateRequest::schema);
+        Some(ScanParts { unread: self.open_reads().register(parts, self.weak_self.clone()), schema, vnode })
     }
 }
 
@@ -121,7 +135,7 @@ impl ScanParts {
     /// Returns the schema of the batches.
     #[must_use]
     pub fn schema(&self) -> SchemaRef {
-        self.aggregate.as_ref().map_or_else(|| self.rows.schema(), AggregateRequest::schema)
+        Arc::clone(&self.schema)
     }
 
     /// Returns the scan of about `rows` further rows, or `None` at the end. Only iterating over it reads the disk.
@@ -130,8 +144,14 @@ impl ScanParts {
     ///
     /// As [`Vnode::scan`].
     pub fn next_part(&mut self, rows: usize) -> Result<Option<Batches>, Halt> {
+        Ok(self.unread.with(|parts| parts.start_next(rows))??.map(|scan| scan.register(&self.vnode)))
+    }
+}
+
+impl UnreadParts {
+    fn start_next(&mut self, rows: usize) -> Result<Option<OpenScan>, Halt> {
         if let Some(cached) = self.cached.take() {
-            return Ok(Some(cached));
+            return Ok(Some(OpenScan::new(cached, None)));
         }
 
         // When the current series have been read, take as many further ones as make up a part.
@@ -140,7 +160,7 @@ impl ScanParts {
             if sids.is_empty() {
                 // Storing the states takes time, so it is a part too.
                 let finish = |part: RefreshPart| {
-                    Box::new(std::iter::once_with(|| part.finish()).filter_map(|()| None)) as Batches
+                    OpenScan::new(Box::new(std::iter::once_with(|| part.finish()).filter_map(|()| None)), None)
                 };
                 return Ok(self.refresh.take().map(finish));
             }
@@ -159,16 +179,19 @@ impl ScanParts {
 
         // Releasing the runs that were read takes time for each remaining run, so it happens at doubling intervals.
         self.started_parts += 1;
-        if self.started_parts.is_power_of_two() && self.later_series.len() == 0 {
+        if (self.started_parts.is_power_of_two() || self.unread.is_empty()) && self.later_series.len() == 0 {
             self.input.view.restrict_to(self.unread);
         }
 
-        let batches: Batches = match self.aggregate.clone() {
-            _ if let Some(refresh) = &self.refresh => refresh.split().scan(input, rows)?,
-            Some(aggregate) => Box::new(Aggregation::start(input, AggregateRequest { rows, ..aggregate })?),
-            None => Box::new(RowsScan::new(input, rows, None, &self.alternatives)),
+        let Some(aggregate) = self.aggregate.clone() else {
+            return Ok(Some(OpenScan::resumable(RowsScan::new(input, rows, None, &self.alternatives))));
         };
-        Ok(Some(Box::new(PinnedScan { batches, _vnode: Some(Arc::clone(&self.vnode)) })))
+        let view = input.view.clone();
+        let batches: Batches = match &self.refresh {
+            Some(refresh) => refresh.split().scan(input, rows)?,
+            None => Box::new(Aggregation::start(input, AggregateRequest { rows, ..aggregate })?),
+        };
+        Ok(Some(OpenScan::new(batches, Some(view))))
     }
 
     /// Returns the last key of a part with `rows` rows, assuming that rows are spread evenly over tables and keys.

@@ -163,6 +163,15 @@ impl Source for FilteringSource {
         Some((sid, key.max(self.collector.spec.range.min)))
     }
 
+    fn has_true_keys(&self) -> bool {
+        !self.collector.conditions.ignores_keys
+    }
+
+    fn working_bytes(&self) -> usize {
+        let blocks = self.blocks.as_slice();
+        blocks.first().map_or(0, |(block, _)| block.header.memory_bytes() * blocks.len())
+    }
+
     /// Returns the next batch of rows. The matches of filtered blocks share a batch. Any other block is
     /// returned by itself. `None` means that the examined blocks yielded no rows.
     fn next(&mut self) -> Result<Option<Arc<Segment>>, Halt> {
@@ -304,8 +313,12 @@ impl MatchCollector {
         let keys = match keys {
             Some(keys) => keys,
             // Any ascending keys within the block's range give its rows the same place in the merge.
-            None if self.conditions.ignores_keys && header.is_single_series() && !is_interleaved => {
-                Keys::Even { first: header.key_min, step: i64::from(!block.has_second_key()), rows: header.rows }
+            None if self.conditions.ignores_keys
+                && header.is_single_series()
+                && !is_interleaved
+                && !block.has_second_key() =>
+            {
+                Keys::Even { first: header.key_min, step: 1, rows: header.rows }
             }
             None => reading.keys(spec.range)?,
         };

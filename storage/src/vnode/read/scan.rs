@@ -14,13 +14,14 @@ use model::{ColumnId, Precision};
 
 use crate::halt::Halt;
 use crate::vnode::ReadPoint;
+use crate::vnode::open_reads::OpenScan;
 use crate::vnode::read::aggregate::end_rows::EndRowFilter;
 use crate::vnode::read::aggregate::value_groups::RowKeys;
 use crate::vnode::read::assemble::per_series;
 use crate::vnode::read::cells::{ColumnView, widen_to_i64};
 use crate::vnode::read::key_set::KeySet;
 use crate::vnode::read::keyed::find_candidates;
-use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, SeriesMerge};
+use crate::vnode::read::merge::{BATCH_BYTES, MergeRest, MergedRows, SeriesMerge};
 use crate::vnode::read::ordered;
 use crate::vnode::read::overlay::{self, OverlayData};
 use crate::vnode::read::predicate_pushdown::Conditions;
@@ -44,7 +45,7 @@ const YIELD_AFTER_ROWS: usize = if cfg!(test) { 50 } else { 1 << 18 };
 /// The number of blocks without a match after which a time-ordered scan yields, so that it can be cancelled.
 const YIELD_AFTER_BLOCKS: usize = if cfg!(test) { 3 } else { 256 };
 /// The row limit of the first batch, before the width of rows and their tags is known.
-const FIRST_BATCH_ROWS: usize = 1024;
+const FIRST_BATCH_ROWS: usize = if cfg!(test) { 7 } else { 1024 };
 
 impl Vnode {
     /// Starts the scan for a request. The returned iterator keeps the vnode alive.
@@ -54,31 +55,43 @@ impl Vnode {
     /// The same as for [`Vnode::scan`].
     pub fn scan_at(&self, request: ScanRequest, point: &ReadPoint) -> Result<Batches, Halt> {
         self.check_running()?;
-        let batches: Batches = match request {
+        let without_rows = |batches: Batches| OpenScan::new(batches, None);
+        let scan = match request {
             ScanRequest::Rows(request) => {
-                Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &[]))
+                OpenScan::resumable(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &[]))
             }
             ScanRequest::Chunks(suid, column) => {
-                Box::new(std::iter::once(Ok(ChunkSummary::encode(&self.view(suid).list_chunks(column, &[])))))
+                let chunks = ChunkSummary::encode(&self.view(suid).list_chunks(column, &[]));
+                without_rows(Box::new(std::iter::once(Ok(chunks))))
             }
             ScanRequest::AnyOf(request, alternatives) => {
-                Box::new(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &alternatives))
+                let input = self.prepare_indexed_scan(&request, point)?;
+                OpenScan::resumable(RowsScan::new(input, request, None, &alternatives))
             }
             ScanRequest::Top(request, ranking) => {
-                top::start_scan(self.prepare_indexed_scan(&request, point)?, request, ranking)?
+                let input = self.prepare_indexed_scan(&request, point)?;
+                let view = input.view.clone();
+                OpenScan::new(top::start_scan(input, request, ranking)?, Some(view))
             }
-            ScanRequest::Tags(request) => Box::new(self.scan_tags(request, point, &[])?),
-            ScanRequest::TagLookup(request, filters) => Box::new(self.scan_tags(request, point, &filters)?),
-            ScanRequest::Statistics(request) => {
-                Box::new(std::iter::once(Ok(read_statistics(&self.view(request.relation.suid), &request))))
+            ScanRequest::Tags(request) => without_rows(Box::new(self.scan_tags(request, point, &[])?)),
+            ScanRequest::TagLookup(request, filters) => {
+                without_rows(Box::new(self.scan_tags(request, point, &filters)?))
             }
-            ScanRequest::Aggregate(request) => self.aggregate(request, point)?,
-            ScanRequest::Keyed(request) => Box::new(self.scan_keys(request, point)?),
-            ScanRequest::Watchers(query) => Box::new(self.query_watchers(&query)?.into_iter().map(Ok)),
-            ScanRequest::Taken(request) => Box::new(self.scan_taken(request, point)?),
+            ScanRequest::Statistics(request) => without_rows(Box::new(std::iter::once(Ok(read_statistics(
+                &self.view(request.relation.suid),
+                &request,
+            ))))),
+            ScanRequest::Aggregate(request) => {
+                let input = self.prepare_indexed_scan(&request.rows, point)?;
+                let view = input.view.clone();
+                OpenScan::new(self.aggregate(input, request, point)?, Some(view))
+            }
+            ScanRequest::Keyed(request) => OpenScan::resumable(self.scan_keys(request, point)?),
+            ScanRequest::Watchers(query) => without_rows(Box::new(self.query_watchers(&query)?.into_iter().map(Ok))),
+            ScanRequest::Taken(request) => OpenScan::resumable(self.scan_taken(request, point)?),
             ScanRequest::Snapshot(..) | ScanRequest::AtSnapshot(..) => unreachable!("the replica resolves snapshots"),
         };
-        Ok(Box::new(PinnedScan { batches, _vnode: self.weak_self.upgrade() }))
+        Ok(scan.register(self))
     }
 
     /// Gathers the inputs of a scan: a snapshot of the relation, the uncommitted changes of the requesting transaction,
@@ -178,22 +191,6 @@ fn read_statistics(view: &View, request: &StatisticsRequest) -> RecordBatch {
     batch(&statistics_schema(), vec![to_array(view.list.len() as u64), to_array(rows), to_array(view.runs.bytes)], 1)
 }
 
-/// A scan that keeps its vnode alive. Code that waits until all references to the vnode are gone therefore also waits
-/// for the scan to end.
-pub(super) struct PinnedScan {
-    pub(super) batches: Batches,
-    /// Keeps the vnode alive during the scan. It is declared after `batches`, so that the scan is dropped first.
-    pub(super) _vnode: Option<Arc<Vnode>>,
-}
-
-impl Iterator for PinnedScan {
-    type Item = Result<RecordBatch, Halt>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.batches.next()
-    }
-}
-
 /// The inputs of a scan: a view, the transaction's uncommitted changes, and the requested series.
 #[derive(Clone)]
 pub(crate) struct ScanInput {
@@ -247,9 +244,11 @@ impl ScanInput {
 }
 
 /// A running scan that returns rows in batches.
-pub(super) struct RowsScan {
-    prepared: ScanInput,
+pub(in crate::vnode) struct RowsScan {
+    pub(in crate::vnode) prepared: ScanInput,
     steps: ScanSteps,
+    /// The step that `merge` reads.
+    current: Arc<ScanSpec>,
     order: Order,
     filters: Vec<ColumnFilter>,
     /// The merge that yields the rows of the series and time range being read, which are one part of the whole scan.
@@ -348,6 +347,7 @@ impl RowsScan {
 
         Self {
             steps: ScanSteps::new(prepared.series.clone(), request.range, request.order),
+            current: Arc::clone(&spec),
             order: request.order,
             filters,
             merge: None,
@@ -402,6 +402,7 @@ impl RowsScan {
                         Merge::Time(start_time_merge(&self.prepared, &spec, &[], &Arc::default(), order)?)
                     }
                 });
+                self.current = spec;
                 // Conditions can exclude step after step, and the scan must stay cancellable.
                 picks.paused = !is_first && !self.conditions.is_empty();
             }
@@ -423,7 +424,7 @@ impl RowsScan {
         // A cursor may now stay open for hours, so release the runs that were already read. That takes time for each
         // remaining run, so do it at doubling intervals.
         if self.left > 0 && self.batches.is_power_of_two() {
-            self.prepared.view.restrict_to(self.steps.pending_range());
+            self.prepared.view.restrict_to(self.steps.pending_range().hull(self.current.range));
         }
 
         // The width of these rows decides how many fit into the next batch.
@@ -433,6 +434,33 @@ impl RowsScan {
             self.step = BATCH_ROWS_MAX.min(BATCH_BYTES / width.max(1)).max(BATCH_ROWS_MIN);
         }
         Ok(Some(rows))
+    }
+
+    /// Drops the merge, so that the scan refers to rows only through its view. Returns false if the scan is not between
+    /// two keys, and must first return another batch.
+    pub(in crate::vnode) fn suspend(&mut self) -> bool {
+        let rest = match &mut self.merge {
+            Some(Merge::Series(merge)) => merge.find_rest(),
+            Some(Merge::Time(merge)) => merge.find_rest(),
+            None => MergeRest::Nothing,
+        };
+        match rest {
+            MergeRest::From(sid, key) => self.steps.put_back(&self.prepared, &self.current, sid, key),
+            MergeRest::Nothing => {}
+            MergeRest::Unknown => return false,
+        }
+        (self.merge, self.step) = (None, self.step.min(FIRST_BATCH_ROWS));
+        self.prepared.view.restrict_to(self.steps.pending_range());
+        true
+    }
+
+    /// Estimates the memory that [`Self::suspend`] frees.
+    pub(in crate::vnode) fn working_bytes(&self) -> usize {
+        match &self.merge {
+            Some(Merge::Series(merge)) => merge.working_bytes(),
+            Some(Merge::Time(merge)) => merge.working_bytes(),
+            None => 0,
+        }
     }
 
     /// Removes the rows that fail a condition, unless they were already filtered when their blocks were read.
@@ -470,7 +498,7 @@ impl RowsScan {
         Ok(match output {
             Output::Column(ColumnId::KEY) => key_array(picks.keys(), &self.relation, self.precision),
             Output::Column(id) => match self.spec.columns.iter().position(|scan_column| scan_column.id == id) {
-                Some(at) => picks.column(at, &self.spec.columns[at]).values,
+                Some(at) => picks.detached_column(at, &self.spec.columns[at]),
                 None => panic!("{} has no column {id}", self.relation.name),
             },
             Output::Tag(id) => self.tables.tags(sids, id, &self.relation, self.precision)?,

@@ -215,12 +215,22 @@ pub(crate) struct Segment {
     pub(crate) complete: bool,
     /// Whether the scan's conditions have been applied, so that all rows match.
     pub(crate) filtered: bool,
+    /// Whether the arrays of `columns` belong to a memtable chunk.
+    pub(crate) shares_cells: bool,
 }
 
 impl Segment {
     /// Returns the number of rows.
     pub(crate) fn rows(&self) -> usize {
         self.keys.len()
+    }
+
+    /// Estimates the memory that dropping the segment frees.
+    pub(crate) fn own_bytes(&self) -> usize {
+        let versions = size_of_val(self.versions.iter().as_slice());
+        let index = self.index.as_deref().map_or(0, size_of_val);
+        let cells = if self.shares_cells { 0 } else { self.rows() * self.width };
+        size_of_val(&self.sids[..]) + size_of_val(&self.keys[..]) + versions + index + cells
     }
 
     /// Returns the sid and key of a row.
@@ -314,6 +324,7 @@ impl Segment {
             if is_in_row_order && !has_few_rows { chunk.second_keys.clone() } else { chunk.second_keys.select(&rows) };
         Some(Self {
             width,
+            shares_cells: !has_few_rows,
             ..Self::from_rows(sids, keys, second_keys, versions, (!is_in_row_order).then_some(rows), columns)?
         })
     }
@@ -348,7 +359,19 @@ impl Segment {
         let complete = columns.iter().all(|column| column.as_ref().is_some_and(|cells| cells.absent.is_none()));
         let width = columns.iter().flatten().map(|cells| average_cell_bytes(&cells.values)).sum();
         let (second_keys, repeats) = Default::default();
-        Self { sids, keys, second_keys, versions, index: None, columns, repeats, width, complete, filtered: true }
+        Self {
+            sids,
+            keys,
+            second_keys,
+            versions,
+            index: None,
+            columns,
+            repeats,
+            width,
+            complete,
+            filtered: true,
+            shares_cells: false,
+        }
     }
 
     /// Decodes the requested rows of a block. Returns `None` if there are none.

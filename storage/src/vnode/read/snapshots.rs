@@ -1,6 +1,6 @@
 //! Keeps the views of several relations from one moment, for statements and transactions that scan more than once.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
+use crate::vnode::open_reads::{OpenReads, Reader, ReaderHandle};
 use crate::vnode::read::view::View;
 use crate::vnode::series::source::read_tables;
-use crate::vnode::write::budget::MemtableBudget;
 
 /// The longest life of a snapshot. Meanwhile the files that compactions have replaced stay on disk.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -28,47 +28,54 @@ impl ReadPoint {
     }
 }
 
+struct KeptViews(Arc<BTreeMap<Suid, View>>);
+
+impl Reader for KeptViews {
+    fn views(&mut self) -> Vec<&mut View> {
+        Arc::make_mut(&mut self.0).values_mut().collect()
+    }
+}
+
 struct KeptSnapshot {
-    views: Arc<BTreeMap<Suid, View>>,
+    views: ReaderHandle<KeptViews>,
     clock: u64,
     opened_at: Instant,
     used_at: Instant,
 }
 
 /// The open snapshots of a vnode.
+#[derive(Default)]
 pub struct ReadSnapshots {
     open: Mutex<BTreeMap<SnapshotId, KeptSnapshot>>,
-    budget: Arc<MemtableBudget>,
-    /// The flushed rows that only snapshots keep in memory, as last reported to the budget.
-    retained_bytes: Mutex<u64>,
 }
 
 impl ReadSnapshots {
-    pub(crate) fn new(budget: &Arc<MemtableBudget>) -> Self {
-        Self { open: Mutex::default(), budget: Arc::clone(budget), retained_bytes: Mutex::default() }
-    }
-
     /// Returns an open snapshot, and renews its lease.
     pub fn find(&self, id: SnapshotId, now: Instant) -> Option<ReadPoint> {
         let mut open = self.open.lock();
         let snapshot = open.get_mut(&id)?;
         snapshot.used_at = now;
-        Some(ReadPoint(Some(Arc::clone(&snapshot.views))))
+        snapshot.views.with(|views| ReadPoint(Some(Arc::clone(&views.0)))).ok()
     }
 
     /// Releases a snapshot. Its running scans continue.
     pub fn close(&self, id: SnapshotId) {
         self.open.lock().remove(&id);
     }
-}
 
-impl Drop for ReadSnapshots {
-    fn drop(&mut self) {
-        self.budget.change_retained(*self.retained_bytes.get_mut(), 0);
+    /// Closes the snapshots that have expired.
+    pub fn expire(&self, now: Instant) {
+        self.open.lock().retain(|_, kept| now < kept.used_at + SNAPSHOT_LEASE && now < kept.opened_at + AGE_MAX);
     }
 }
 
 impl Vnode {
+    /// Returns the open scans and snapshots of the whole dnode.
+    #[must_use]
+    pub fn open_reads(&self) -> &Arc<OpenReads> {
+        self.env.open_reads()
+    }
+
     /// Returns the open snapshots.
     #[must_use]
     pub fn snapshots(&self) -> &ReadSnapshots {
@@ -79,6 +86,7 @@ impl Vnode {
     pub fn open_snapshot(&self, id: SnapshotId, relations: &[Suid], now: Instant) -> u64 {
         let inner = self.inner.read();
         let views = Arc::new(relations.iter().map(|suid| (*suid, inner.view(*suid))).collect());
+        let views = self.open_reads().register(KeptViews(views), self.weak_self.clone());
         let snapshot = KeptSnapshot { views, clock: inner.state.clock, opened_at: now, used_at: now };
         drop(inner);
         self.snapshots.open.lock().entry(id).or_insert(snapshot).clock
@@ -93,9 +101,16 @@ impl Vnode {
     pub fn extend_snapshot(&self, id: SnapshotId, suid: Suid, names: &[String]) -> Result<model::Result<()>, Halt> {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let (newest, sids) = self.view_with_tables(suid, &names, &ReadPoint::default())?;
-        let mut open = self.snapshots.open.lock();
-        let Some(snapshot) = open.get_mut(&id) else { return Ok(Ok(())) };
-        let kept = Arc::make_mut(&mut snapshot.views).entry(suid).or_insert_with(|| newest.clone());
+        let open = self.snapshots.open.lock();
+        let extended = open.get(&id).and_then(|snapshot| snapshot.views.with(|views| views.extend(&newest, sids)).ok());
+        extended.unwrap_or(Ok(Ok(())))
+    }
+}
+
+impl KeptViews {
+    /// Adds the relation of `newest` if it is missing, and its tables `sids`.
+    fn extend(&mut self, newest: &View, sids: Vec<Option<u32>>) -> Result<model::Result<()>, Halt> {
+        let kept = Arc::make_mut(&mut self.0).entry(newest.suid).or_insert_with(|| newest.clone());
         let missing = sids.into_iter().flatten().filter(|sid| kept.list.get(*sid).is_none());
         let created = read_tables(missing.filter_map(|sid| newest.list.get(sid)))?;
         if created.is_empty() {
@@ -114,31 +129,5 @@ impl Vnode {
             kept.list.put(table);
         }
         Ok(Ok(()))
-    }
-
-    /// Closes the snapshots that have expired, and the oldest ones that exceed the memory budget.
-    pub fn expire_snapshots(&self, now: Instant) {
-        let mut open = self.snapshots.open.lock();
-        let mut reported = self.snapshots.retained_bytes.lock();
-        open.retain(|_, kept| now < kept.used_at + SNAPSHOT_LEASE && now < kept.opened_at + AGE_MAX);
-        let mut newest_first: Vec<_> = open.iter().map(|(id, kept)| (std::cmp::Reverse(kept.clock), *id)).collect();
-        newest_first.sort_unstable();
-        let mut counted = HashSet::new();
-        let mut bytes = 0;
-        let allowed = self.snapshots.budget.retention_room() + *reported;
-        let durable = if open.is_empty() { 0 } else { self.inner.read().durable_clock };
-        for (_, id) in newest_first {
-            let flushed =
-                open[&id].views.values().flat_map(|view| &view.chunks).filter(|chunk| chunk.version_max <= durable);
-            let uncounted: Vec<_> = flushed.filter(|chunk| !counted.contains(&Arc::as_ptr(chunk))).collect();
-            let total = bytes + uncounted.iter().map(|chunk| chunk.bytes() as u64).sum::<u64>();
-            if total > allowed {
-                open.remove(&id);
-            } else {
-                counted.extend(uncounted.into_iter().map(Arc::as_ptr));
-                bytes = total;
-            }
-        }
-        self.snapshots.budget.change_retained(std::mem::replace(&mut *reported, bytes), bytes);
     }
 }

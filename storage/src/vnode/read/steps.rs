@@ -57,6 +57,28 @@ impl ScanSteps {
         Ok(Some(Arc::new(ScanSpec { columns, series, range, tombstones })))
     }
 
+    /// Makes the rows of `step` from `sid` and `key` on the next to be scanned.
+    pub(crate) fn put_back(&mut self, prepared: &ScanInput, step: &ScanSpec, sid: u32, key: i64) {
+        let sids = prepared.list_series(&step.series);
+        let from_sid = &sids[sids.partition_point(|other| *other < sid)..];
+        let select = |sids: &[u32]| SeriesFilter::Set(sids.into());
+        let since = |min: i64| TimeRange { min, max: i64::MAX };
+        let until = |max: i64| TimeRange { min: i64::MIN, max };
+        let (next, later) = match self.order {
+            Order::Any | Order::SeriesTime => {
+                let (current, later) = from_sid.split_at(usize::from(from_sid.first() == Some(&sid)));
+                ((select(current), since(key)), Some((select(later), TimeRange::ALL)))
+            }
+            Order::TimeAscending | Order::TimeDescending => {
+                let is_ascending = self.order == Order::TimeAscending;
+                let beyond = if is_ascending { key.checked_add(1).map(since) } else { key.checked_sub(1).map(until) };
+                ((select(from_sid), TimeRange { min: key, max: key }), beyond.map(|keys| (step.series.clone(), keys)))
+            }
+        };
+        let parts = later.into_iter().chain([next]).map(|(series, keys)| (series, keys.intersect(step.range)));
+        self.pending.extend(parts.filter(|(series, keys)| !keys.is_empty() && prepared.count_series(series) > 0));
+    }
+
     /// Takes the next pending rows that lie in one of `ranges`.
     fn pop_within(&mut self, ranges: Option<&[TimeRange]>) -> Option<(SeriesFilter, TimeRange)> {
         loop {

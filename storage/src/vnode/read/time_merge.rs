@@ -8,8 +8,11 @@ use std::sync::Arc;
 use model::second_key::SecondKey;
 
 use crate::halt::Halt;
-use crate::vnode::read::merge::{BATCH_BYTES, MergedRows, RowVersion};
+use crate::vnode::read::merge::{BATCH_BYTES, MergeRest, MergedRows, RowVersion};
 use crate::vnode::read::segment::Segment;
+
+/// The typical memory of a [`LazySegment`], most of which is the header of its block.
+const LAZY_SEGMENT_BYTES: usize = 2048;
 
 /// A callback that reads the rows of one block or memtable chunk when the merge needs them. It returns `None` if no row
 /// matches the scan.
@@ -73,6 +76,8 @@ pub(crate) struct TimeMerge {
     /// cancelled. 0 means never.
     idle_max: usize,
     idle: usize,
+    /// Whether batches end wherever [`TimeMerge::find_rest`] has an answer.
+    is_stopping: bool,
 }
 
 /// Maps a key to its rank in the max-heap, so that the next key in merge order is the greatest.
@@ -87,7 +92,17 @@ impl TimeMerge {
         let cursors = Vec::new();
         let free = Vec::new();
         let heads = BinaryHeap::new();
-        Self { unloaded: pieces, cursors, free, heads, ties: BinaryHeap::new(), descending, idle_max: 0, idle: 0 }
+        Self {
+            unloaded: pieces,
+            cursors,
+            free,
+            heads,
+            ties: BinaryHeap::new(),
+            descending,
+            idle_max: 0,
+            idle: 0,
+            is_stopping: false,
+        }
     }
 
     /// Makes the merge pause after `idle_max` segments without matching rows, so that the scan can be cancelled.
@@ -113,6 +128,9 @@ impl TimeMerge {
                 self.collect_ties(key, sid);
                 continue;
             }
+            if self.is_stopping && picks.rows > 0 {
+                break;
+            }
             if !self.load_due()? {
                 picks.paused = true;
                 break;
@@ -135,6 +153,24 @@ impl TimeMerge {
             versions.clear();
         }
         Ok(picks)
+    }
+
+    /// Tells where another merge can continue this one.
+    pub(crate) fn find_rest(&mut self) -> MergeRest {
+        self.is_stopping = true;
+        let loaded = self.heads.peek().map(|(key, sid, _)| (*key, *sid));
+        let unloaded = self.unloaded.last().map(|piece| (rank(piece.key_bound, self.descending), !piece.first_sid));
+        match loaded.max(unloaded) {
+            _ if !self.ties.is_empty() => MergeRest::Unknown,
+            Some((key, sid)) => MergeRest::From(!sid, rank(key, self.descending)),
+            None => MergeRest::Nothing,
+        }
+    }
+
+    /// Estimates the memory that dropping the merge frees.
+    pub(crate) fn working_bytes(&self) -> usize {
+        let measure = |cursor: &Cursor| cursor.segment.own_bytes() + cursor.order.as_deref().map_or(0, size_of_val);
+        self.cursors.iter().flatten().map(measure).sum::<usize>() + self.unloaded.len() * LAZY_SEGMENT_BYTES
     }
 
     /// Moves the cursors with this rank from `heads` to `ties`.

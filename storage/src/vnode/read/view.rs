@@ -41,6 +41,8 @@ pub(crate) struct View {
     pub(crate) horizon: u64,
     /// The number of deletes in this relation since the vnode was opened.
     pub(crate) deletes: u64,
+    /// Whether the keys are row ids.
+    pub(crate) is_plain: bool,
     /// Whether stored rows may belong to dropped tables.
     has_dropped_tables: bool,
     /// Conditions on a plain table that NULL fails, and that the scan applies to all merged rows.
@@ -94,6 +96,7 @@ impl Inner {
             clock: self.state.clock,
             horizon: self.state.horizon(),
             deletes: self.state.delete_count(suid),
+            is_plain: self.state.row_ids.contains_key(&suid),
             has_dropped_tables: self.state.has_dropped_tables(suid),
             conditions: Vec::new(),
         }
@@ -151,6 +154,17 @@ impl View {
     /// Removes the runs for which `keep` returns false from this view.
     pub(crate) fn retain_runs(&mut self, keep: impl Fn(&Run) -> bool) {
         self.runs = Arc::new(RunIndex::new(self.suid, self.runs.iter().filter(|run| keep(run))));
+    }
+
+    /// Returns whether the view is known to hold chunks that have left the memtable.
+    pub(crate) fn has_retained_chunks(&self) -> bool {
+        self.chunks.iter().any(|chunk| chunk.is_retained())
+    }
+
+    /// Replaces all memtable chunks with `runs`, which have the same rows.
+    pub(crate) fn replace_chunks(&mut self, runs: &[Arc<Run>]) {
+        self.chunks.clear();
+        self.runs = Arc::new(RunIndex::new(self.suid, self.runs.iter().chain(runs)));
     }
 
     /// Releases the runs and memtable chunks outside `range`, so that flushes and compactions can free them.

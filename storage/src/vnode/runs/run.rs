@@ -16,6 +16,7 @@ use crate::vnode::aliases::{self, Aliases};
 use crate::vnode::bounds::RowBounds;
 use crate::vnode::cold::ColdReader;
 use crate::vnode::keys::{self, BlockId};
+use crate::vnode::open_reads::StoredValues;
 use crate::vnode::read::segment::{ScanSpec, Segment, SeriesFilter};
 use crate::vnode::runs::header_cache::{CacheId, CacheReservation, HeaderCache};
 use crate::vnode::runs::series_set::SeriesSet;
@@ -165,6 +166,7 @@ impl Block {
 enum RunStorage {
     Local(Arc<dyn BlockStore>),
     Cold(ColdReader),
+    Temporary(StoredValues),
 }
 
 impl RunStorage {
@@ -172,6 +174,7 @@ impl RunStorage {
         match self {
             Self::Local(store) => store.get(key),
             Self::Cold(reader) => reader.get(key),
+            Self::Temporary(values) => values.get(key),
         }
     }
 
@@ -179,6 +182,7 @@ impl RunStorage {
         match self {
             Self::Local(store) => store.visit(from, to, visit),
             Self::Cold(reader) => reader.visit_headers(from, to, visit),
+            Self::Temporary(values) => values.visit(from, to, visit),
         }
     }
 }
@@ -222,6 +226,17 @@ impl Run {
     ) -> Arc<Self> {
         let place = format!("{place}: run {number} of bucket {bucket}");
         Arc::new(Self::with_storage((bucket, number), header, RunStorage::Local(Arc::clone(store)), cache, place))
+    }
+
+    /// Creates the handle of a run in a temporary file, which `place` names.
+    pub(crate) fn temporary(
+        id: (i32, u32),
+        header: RunHeader,
+        values: StoredValues,
+        cache: &Arc<HeaderCache>,
+        place: String,
+    ) -> Arc<Self> {
+        Arc::new(Self::with_storage(id, header, RunStorage::Temporary(values), cache, place))
     }
 
     /// Creates the handle of a cold run, without reading its store.

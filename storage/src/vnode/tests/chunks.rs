@@ -39,10 +39,12 @@ fn insert(vnode: &mut TestVnode, times: impl IntoIterator<Item = i32>) {
 
 fn read_rows(vnode: &TestVnode, times: TimeRange) -> Vec<Vec<String>> {
     let conditions = vec![ColumnFilter::within(ColumnId(1), times)];
-    vnode.scan(ScanRequest::Rows(RowsRequest {
-        conditions,
-        ..request(&relation(SUID.0, RelationKind::Plain), Order::SeriesTime)
-    }))
+    let mut rows = RowsRequest { conditions, ..request(&relation(SUID.0, RelationKind::Plain), Order::SeriesTime) };
+    let all = vnode.scan(ScanRequest::Rows(rows.clone()));
+    // Without their ids, the rows of a block get invented keys.
+    rows.output.remove(1);
+    assert_eq!(vnode.scan_with_pauses(ScanRequest::Rows(rows)).len(), all.len());
+    all
 }
 
 fn list_chunks_of_rows(vnode: &TestVnode) -> Vec<u32> {

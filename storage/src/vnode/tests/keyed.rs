@@ -79,7 +79,7 @@ fn compare_with_scan(bench: &TestVnode, request: &KeyedRequest) -> usize {
         let cells = || request.columns.iter().map(|id| &row[usize::from(id.0) + 1]);
         request.keys.iter().any(|key| cells().zip(key).all(|(text, value)| is_equal(text, value)))
     });
-    assert_eq!(bench.scan(ScanRequest::Keyed(request.clone())), expected, "{:?}", request.keys);
+    assert_eq!(bench.scan_with_pauses(ScanRequest::Keyed(request.clone())), expected, "{:?}", request.keys);
     expected.len()
 }
 

@@ -229,6 +229,19 @@ impl TestVnode {
         self.batches(request).iter().flat_map(lines).collect()
     }
 
+    /// Scans twice, and checks that releasing the scan's memory between its batches changes nothing.
+    fn scan_with_pauses(&self, request: ScanRequest) -> Vec<Vec<String>> {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut rows = Vec::new();
+        for batch in self.vnode().scan(request.clone()).expect("scan") {
+            rows.extend(lines(&batch.expect("batch")));
+            self.env.release_open_reads(directory.path());
+        }
+        assert_eq!(std::fs::read_dir(directory.path()).expect("a directory").count(), 0);
+        assert_eq!(rows, self.scan(request), "with pauses");
+        rows
+    }
+
     fn batches(&self, request: ScanRequest) -> Vec<RecordBatch> {
         self.vnode().scan(request).expect("scan").map(|batch| batch.expect("batch")).collect()
     }

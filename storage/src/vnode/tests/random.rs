@@ -302,7 +302,7 @@ pub(super) fn crash(bench: &mut TestVnode, changes: u32) {
 /// Checks every kind of scan against `all`, the expected rows in series order.
 pub(super) fn check_scans(bench: &TestVnode, all: &[Vec<String>], probe: (TimeRange, usize)) {
     let relation = relation(SUID, RelationKind::Super);
-    let rows = |request| bench.scan(ScanRequest::Rows(request));
+    let rows = |request| bench.scan_with_pauses(ScanRequest::Rows(request));
     assert_eq!(rows(request(&relation, Order::SeriesTime)), all, "by series");
     let mut by_time = all.to_vec();
     by_time.sort_by_key(|line| key(line));
@@ -393,7 +393,7 @@ fn check_conditions(
         let mut request = request(relation, order);
         (request.range, request.conditions) = (range, conditions.clone());
         let what = format!("{order:?} in {range:?}, {conditions:?}");
-        assert_eq!(bench.scan(ScanRequest::Rows(request.clone())), expected, "{what}");
+        assert_eq!(bench.scan_with_pauses(ScanRequest::Rows(request.clone())), expected, "{what}");
         let mut hidden = request.clone();
         hidden.output = vec![Output::Column(ColumnId(2)), Output::Column(ColumnId::KEY)];
         let shown: Vec<Vec<String>> = expected.iter().map(|line| vec![line[3].clone(), line[1].clone()]).collect();
@@ -570,7 +570,7 @@ fn check_overlay(bench: &TestVnode, model: &mut Model, held: &[Row], range: Time
         if order == Order::TimeDescending {
             expected.sort_by_key(|line| std::cmp::Reverse(key(line)));
         }
-        assert_eq!(bench.scan(ScanRequest::Rows(request)), expected, "with an overlay, {order:?}");
+        assert_eq!(bench.scan_with_pauses(ScanRequest::Rows(request)), expected, "with an overlay, {order:?}");
     }
 }
 

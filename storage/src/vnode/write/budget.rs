@@ -16,7 +16,7 @@ pub struct MemtableBudget {
     limit: u64,
     /// The part of the limit that series have taken.
     lent: AtomicU64,
-    /// The bytes of flushed rows that snapshots keep in memory.
+    /// The part of the limit that open scans and snapshots have taken.
     retained: AtomicU64,
     used: AtomicU64,
     flush_requested: Notify,
@@ -47,14 +47,22 @@ impl MemtableBudget {
         self.limit.saturating_sub(taken).max(self.limit / 4)
     }
 
-    /// Returns how many more bytes snapshots may retain. Memtables keep a quarter of the budget.
-    pub(crate) fn retention_room(&self) -> u64 {
-        self.limit() - self.limit / 4
+    /// Returns the bytes that open scans and snapshots hold outside the memtables.
+    #[must_use]
+    pub fn retained_bytes(&self) -> u64 {
+        self.retained.load(Ordering::Relaxed)
     }
 
-    /// Records a change in the bytes that the snapshots of one vnode retain.
-    pub(crate) fn change_retained(&self, before: u64, now: u64) {
-        self.retained.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+    /// Returns whether those exceed their share. The share has room for the rows of one flush, which many scans may
+    /// have in common.
+    pub(crate) fn retains_too_much(&self) -> bool {
+        self.retained_bytes() > (self.limit - self.lent.load(Ordering::Relaxed)) / 3 * 2
+    }
+
+    /// Takes `bytes` from the limit until the result is dropped.
+    pub(crate) fn retain(self: &Arc<Self>, bytes: usize) -> RetainedBytes {
+        self.retained.fetch_add(bytes as u64, Ordering::Relaxed);
+        RetainedBytes { budget: Arc::clone(self), bytes: bytes as u64 }
     }
 
     /// Makes the limit `bytes` lower than it was configured, but at most by half.
@@ -83,6 +91,19 @@ impl MemtableBudget {
     /// applying more log entries, even committed ones.
     pub(crate) fn is_overfull(&self) -> bool {
         self.used_bytes() > self.limit().saturating_add(self.limit / 4)
+    }
+}
+
+/// The charge for memory that an open scan or snapshot holds.
+#[derive(Debug)]
+pub(crate) struct RetainedBytes {
+    budget: Arc<MemtableBudget>,
+    bytes: u64,
+}
+
+impl Drop for RetainedBytes {
+    fn drop(&mut self) {
+        self.budget.retained.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

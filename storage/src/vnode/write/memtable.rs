@@ -17,6 +17,7 @@ use model::{ColumnId, Precision, Suid, TimeRange};
 use crate::vnode::bounds::RowBounds;
 use crate::vnode::read::segment::unify_types;
 use crate::vnode::runs::key_index::KeyIndex;
+use crate::vnode::write::budget::{MemtableBudget, RetainedBytes};
 
 /// The number of small memtable chunks that are concatenated into one, so that single-row inserts do not create
 /// millions of chunks. The results are concatenated again in the same way while they are still small.
@@ -62,6 +63,8 @@ pub(crate) struct MemChunk {
     ranks_by_key: OnceLock<Vec<u32>>,
     /// Lazily built indexes for finding the rows of a plain table, one for each key that was looked up.
     pub(crate) key_indexes: parking_lot::Mutex<Vec<Arc<KeyIndex>>>,
+    /// Set if readers keep the chunk after it has left the memtable.
+    retained: OnceLock<RetainedBytes>,
 }
 
 /// The versions of a batch of rows.
@@ -125,6 +128,7 @@ impl MemChunk {
             order: OnceLock::new(),
             ranks_by_key: OnceLock::new(),
             key_indexes: parking_lot::Mutex::default(),
+            retained: OnceLock::new(),
         }
     }
 
@@ -136,6 +140,16 @@ impl MemChunk {
     /// Returns the estimated memory of the chunk in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Charges `budget` for the rest of the chunk's life, because it has left the memtable.
+    pub(crate) fn charge_as_retained(&self, budget: &Arc<MemtableBudget>) {
+        self.retained.get_or_init(|| budget.retain(self.bytes));
+    }
+
+    /// Returns whether [`Self::charge_as_retained`] was called.
+    pub(crate) fn is_retained(&self) -> bool {
+        self.retained.get().is_some()
     }
 
     /// Returns the bounds of a plain table's rows, for each chunk of the table.

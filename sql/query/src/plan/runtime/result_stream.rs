@@ -23,7 +23,8 @@ use sql_context::memory::admission::QuerySlot;
 
 /// The number of batches by which a query may run ahead of its reader.
 const BATCHES_AHEAD: usize = 2;
-/// After a batch larger than this, in bytes, no further batch is produced until the reader has consumed it.
+/// After a batch larger than this, in bytes, no further batch is produced until the reader has consumed it. The same
+/// holds for smaller ones while many results are unread.
 const LARGE_BATCH_BYTES: usize = 2 << 20;
 /// The size in bytes above which a queued batch counts against query memory. Twice its size is reserved, because it is
 /// also encoded into a message.
@@ -37,7 +38,7 @@ const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The resources that are released when the reader has consumed a batch: its memory, and the permit to produce the next
-/// batch.
+/// batch or to run ahead.
 type BatchGuards = (Option<MemoryReservation>, Option<OwnedSemaphorePermit>);
 
 /// A batch that is queued for the reader.
@@ -49,10 +50,10 @@ struct QueuedBatch {
 impl QueuedBatch {
     async fn new(batch: Result<RecordBatch>, turn: Option<OwnedSemaphorePermit>, memory: &SqlMemory) -> Self {
         let bytes = batch.as_ref().map_or(0, cell_bytes);
-        let turn = turn.filter(|_| bytes > LARGE_BATCH_BYTES);
         if bytes <= ACCOUNTED_BATCH_BYTES {
-            return Self { batch, guards: (None, turn) };
+            return Self { batch, guards: (None, None) };
         }
+        let turn = if bytes > LARGE_BATCH_BYTES { turn } else { memory.unread().try_read_ahead(bytes).or(turn) };
         let room = memory.query_reservation("rows for the client");
         let began = Instant::now();
         loop {
@@ -68,14 +69,40 @@ impl QueuedBatch {
 }
 
 /// Awaits `ready`, which completes when the client has read earlier results. If that takes too long, gives up the
-/// query's admission slot so that another query can run, and keeps waiting.
-async fn wait_for_reader<T>(ready: impl Future<Output = T>, slot: &QuerySlot) -> T {
+/// query's admission slot so that another query can run, and keeps waiting while the process has the memory for it.
+async fn wait_for_reader<T>(ready: impl Future<Output = T>, slot: &QuerySlot, memory: &SqlMemory) -> Result<T> {
     let mut ready = pin!(ready);
-    match timeout(READER_WAIT_MAX, ready.as_mut()).await {
-        Ok(ready) => ready,
-        Err(_) => {
+    let mut paused = None;
+    loop {
+        if let Ok(ready) = timeout(READER_WAIT_MAX, ready.as_mut()).await {
+            return Ok(ready);
+        }
+        if paused.is_none() {
             slot.release();
-            ready.await
+        }
+        paused.get_or_insert_with(|| memory.unread().pause()).check()?;
+    }
+}
+
+/// Queues the batches of `stream` until it ends, fails or has no reader.
+async fn send_batches(
+    mut stream: RowStream,
+    sender: &mpsc::Sender<QueuedBatch>,
+    slot: &QuerySlot,
+    memory: &SqlMemory,
+) -> Result<()> {
+    let turns = Arc::new(Semaphore::new(1));
+    loop {
+        // The semaphore is never closed.
+        let turn = wait_for_reader(Arc::clone(&turns).acquire_owned(), slot, memory).await?.ok();
+        let Some(batch) = stream.next().await else { return Ok(()) };
+        let queued = QueuedBatch::new(batch, turn, memory).await;
+        let has_failed = queued.batch.is_err();
+        let Ok(permit) = wait_for_reader(sender.reserve(), slot, memory).await? else { return Ok(()) };
+        permit.send(queued);
+        // An operator that has failed must not be polled again.
+        if has_failed {
+            return Ok(());
         }
     }
 }
@@ -86,7 +113,7 @@ async fn wait_for_reader<T>(ready: impl Future<Output = T>, slot: &QuerySlot) ->
 /// Dropping the returned stream aborts the task at its next yield, and signals cancellation to work that does not
 /// yield.
 pub(in crate::plan) fn spawn_stream(
-    mut stream: RowStream,
+    stream: RowStream,
     slot: Arc<QuerySlot>,
     threads: &Handle,
     memory: SqlMemory,
@@ -104,23 +131,10 @@ pub(in crate::plan) fn spawn_stream(
 
     let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
     let guard_slot = Arc::clone(&slot);
-    let turns = Arc::new(Semaphore::new(1));
     metrics::counter!("marigraph_query_handoffs_total").increment(1);
     let task = threads.spawn(async move {
-        loop {
-            // The semaphore is never closed.
-            let turn = wait_for_reader(Arc::clone(&turns).acquire_owned(), &slot).await.ok();
-            let Some(batch) = stream.next().await else { break };
-            let has_failed = batch.is_err();
-            let queued = QueuedBatch::new(batch, turn, &memory).await;
-            match wait_for_reader(sender.reserve(), &slot).await {
-                Ok(permit) => permit.send(queued),
-                Err(_) => break,
-            }
-            // An operator that has failed must not be polled again.
-            if has_failed {
-                break;
-            }
+        if let Err(error) = send_batches(stream, &sender, &slot, &memory).await {
+            _ = sender.send(QueuedBatch { batch: Err(error), guards: (None, None) }).await;
         }
     });
 

@@ -59,10 +59,10 @@ impl Vnode {
     /// Starts an aggregate scan, or answers it from the last-value cache.
     pub(super) fn aggregate(
         &self,
+        mut prepared: ScanInput,
         mut request: AggregateRequest,
         point: &crate::vnode::ReadPoint,
     ) -> Result<Batches, Halt> {
-        let mut prepared = self.prepare_indexed_scan(&request.rows, point)?;
         // The cache may be newer than a snapshot.
         request.options.last_cache &= point.view(prepared.view.suid).is_none() && request.options.time.is_none();
         if let Some(cached) = self.query_last_cache(&prepared, &request)? {
