@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::catalog::relations::RelationEdit;
+use model::catalog::relations::{RelationEdit, RelationGroup};
 use model::catalog::{CatalogChange, Database};
 use model::schema::Relation;
 use model::schema::property::Owner;
@@ -50,7 +50,10 @@ impl SessionCleaner {
             tokio::time::sleep(Duration::from_millis(self.context.settings.background_ms)).await;
             let catalog = self.context.catalog();
             if std::mem::replace(&mut listed_index, catalog.index) != catalog.index {
-                let relations = catalog.databases.values().flat_map(|database| database.relations.values());
+                let relations = catalog
+                    .databases
+                    .values()
+                    .flat_map(|database| database.relations.group(RelationGroup::SessionOwned));
                 owned = relations.filter_map(|relation| Some((relation.suid, relation.owner()?))).collect();
             }
             if !owned.is_empty() && !catalog.is_standby() {

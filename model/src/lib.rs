@@ -34,6 +34,7 @@ pub mod scan;
 pub mod schema;
 pub mod second_key;
 pub mod shard;
+pub mod shared_map;
 pub mod snapshot;
 pub mod statements;
 pub mod stream;

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::access::{DatabaseAccess, EVERYONE, Object, ROOT, RoleAccess};
+use model::access::{EVERYONE, Object, ROOT, RoleAccess};
 use model::catalog::CatalogChange;
 use model::recovery::RecoveryChange;
 use model::replication::ReplicationChange;
 use model::replication::partner::PartnerChange;
+use model::shared_map::SharedMap;
 use model::{Catalog, feature_level};
 
 use super::recovery::restores;
@@ -44,29 +45,38 @@ pub(super) fn adopt_new_objects(old: &Catalog, catalog: &mut Catalog, change: &C
 /// whose account a restore could not bring back stays restricted.
 pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
     let is_standby = catalog.is_standby();
-    let has_other_users = old.is_standby() || old.users.keys().ne(catalog.users.keys());
+    // A dropped user can leave entries anywhere. Otherwise only what has changed needs a look.
+    let was_pruned = !old.is_standby() && !catalog.has_lost_users_of(old);
     let mut access = std::mem::take(&mut catalog.access);
-    if !is_standby && (has_other_users || !Arc::ptr_eq(&old.access.roles, &access.roles)) {
-        Arc::make_mut(&mut access.roles).retain(|name, role_access| {
+    if !is_standby {
+        let old_roles = if was_pruned { old.access.roles.clone() } else { SharedMap::new() };
+        let new_roles = access.roles.clone();
+        for change in old_roles.differences(&new_roles) {
+            let name = change.key;
+            let Some(role_access) = access.roles.get_mut(name) else { continue };
             role_access.member_of.retain(|role| catalog.has_role(role));
             if name != EVERYONE && !catalog.has_role(name) {
                 *role_access =
                     RoleAccess { restricted: role_access.restricted && !old.has_role(name), ..RoleAccess::default() };
             }
-            *role_access != RoleAccess::default()
-        });
+            if *role_access == RoleAccess::default() {
+                access.roles.remove(name);
+            }
+        }
     }
 
     access.databases.retain(|id, database_access| {
         let Some(database) = catalog.database_by_id(*id) else {
             return restores(catalog).any(|(_, restore)| restore.slice.database.id == *id);
         };
-        let is_unchanged = old.database_by_id(*id).is_some_and(|before| Arc::ptr_eq(before, database))
-            && old.access.databases.get(id).is_some_and(|before| Arc::ptr_eq(before, database_access));
-        if !is_standby && (has_other_users || !is_unchanged) {
-            Arc::make_mut(database_access).prune(database, catalog);
+        let pruned = old.database_by_id(*id).zip(old.access.databases.get(id)).filter(|_| was_pruned);
+        let is_unchanged =
+            pruned.is_some_and(|(before, lists)| Arc::ptr_eq(before, database) && Arc::ptr_eq(lists, database_access));
+        if !is_standby && !is_unchanged {
+            let pruned = pruned.map(|(before, lists)| (&**before, &**lists));
+            Arc::make_mut(database_access).prune(database, catalog, pruned);
         }
-        **database_access != DatabaseAccess::default()
+        !database_access.acls.is_empty()
     });
     catalog.access = access;
 }

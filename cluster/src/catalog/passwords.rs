@@ -47,9 +47,9 @@ pub(super) fn convert_stored(catalog: &mut Catalog) {
     let mut sinks = catalog.replication.pairs.values().filter(|paired| paired.outbound.is_some());
     let converts_all = catalog.level >= feature_level::RELEASE_2_0
         || sinks.all(|paired| catalog.sink_levels.get(&paired.other.cluster) >= Some(&feature_level::PRIVILEGES));
-    for user in catalog.users.values_mut().filter(|user| converts_all || user.name == ROOT) {
-        user.password = user.password.take().map(convert_verifier);
-    }
+    let outdated = catalog.users.values().filter(|user| user.password.as_ref().is_some_and(|old| !is_converted(old)));
+    let converted: Vec<User> = outdated.filter(|user| converts_all || user.name == ROOT).map(convert_user).collect();
+    catalog.users.extend(converted.into_iter().map(|user| (user.name.clone(), user)));
 }
 
 /// Converts the password in a change before it is proposed, so that the older form does not reach the log.

@@ -1,8 +1,6 @@
 //! Applies changes to presets, which are the stored settings of users and databases and the TTL and KEEP of relations.
 //! A preset is removed together with its owner.
 
-use std::collections::BTreeSet;
-
 use model::catalog::CatalogOutcome;
 use model::catalog::attributes::Attribute;
 use model::catalog::presets::{DatabasePresets, PresetChange, PresetOwner, Presets, SettingValues};
@@ -102,10 +100,7 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) 
         let Some(database) = catalog.database_by_id(*id).map(|database| &**database).or_else(restored) else {
             return false;
         };
-        if !presets.lifetimes.is_empty() {
-            let suids: BTreeSet<_> = database.relations.values().map(|relation| relation.suid).collect();
-            presets.lifetimes.retain(|suid, _| suids.contains(suid));
-        }
+        presets.lifetimes.retain(|suid, _| database.relations.get_by_suid(*suid).is_some());
         *presets != DatabasePresets::default()
     });
     restored_ms.extend(restores(old).map(|(_, restore)| (restore.slice.database.id, stamp_ms)));

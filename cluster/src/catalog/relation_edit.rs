@@ -69,7 +69,7 @@ pub(super) fn apply(
     // Free all old names first, so that two tables can swap theirs.
     let replaced = edit.relations.iter().map(|relation| relation.suid).chain(edit.views.iter().map(|view| view.suid));
     let removed: BTreeSet<Suid> = replaced.chain(edit.dropped.iter().copied()).collect();
-    after.relations.retain(|_, relation| !removed.contains(&relation.suid));
+    after.relations.remove_by_suids(removed.iter().copied());
     after.views.retain(|_, view| !removed.contains(&view.suid));
 
     for relation in &edit.relations {

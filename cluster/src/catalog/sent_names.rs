@@ -21,11 +21,10 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog) {
         if was_settled && before.is_some_and(|before| Arc::ptr_eq(before, database)) {
             continue;
         }
-        let find_old = |name| before.filter(|_| was_settled)?.relations.get(name);
-        for (name, table) in database.relations.iter().filter(|(_, table)| table.is_time_series()) {
-            if find_old(name).is_none_or(|old| !Arc::ptr_eq(old, table)) {
-                settled.extend(settle_names(before, table).map(|table| (database.name.clone(), table)));
-            }
+        let known = before.filter(|_| was_settled).map(|before| before.relations.clone()).unwrap_or_default();
+        let changes = known.differences_by(&database.relations, Arc::ptr_eq);
+        for table in changes.iter().filter_map(|change| change.new).filter(|table| table.is_time_series()) {
+            settled.extend(settle_names(before, table).map(|table| (database.name.clone(), table)));
         }
     }
     for (name, table) in settled {

@@ -66,16 +66,16 @@ fn find_column(catalog: &Catalog, (suid, column): CounterKey) -> Result<&Column>
 
 /// Removes the counters of the columns that `change` has dropped.
 pub(super) fn prune_counters(catalog: &mut Catalog, change: &CatalogChange) {
-    let drops = matches!(
-        change,
-        CatalogChange::DropDatabase { .. }
-            | CatalogChange::DropRelation { .. }
-            | CatalogChange::AlterRelation { .. }
-            | CatalogChange::PutRelations { .. }
-    );
-    if drops {
-        let mut serials = std::mem::take(&mut catalog.serials);
-        serials.retain(|(suid, id), _| find_column(catalog, (*suid, entry_column(*id))).is_ok());
-        catalog.serials = serials;
+    let mut serials = catalog.serials.clone();
+    let mut keys: Vec<&CounterKey> = Vec::new();
+    if matches!(change, CatalogChange::DropDatabase { .. }) {
+        keys.extend(catalog.serials.keys());
     }
+    for suid in change.altered_relations().iter().chain(change.dropped_relations()) {
+        keys.extend(catalog.serials.range((*suid, ColumnId(0))..=(*suid, ColumnId(u16::MAX))).map(|(key, _)| key));
+    }
+    for key in keys.into_iter().filter(|(suid, id)| find_column(catalog, (*suid, entry_column(*id))).is_err()) {
+        serials.remove(key);
+    }
+    catalog.serials = serials;
 }

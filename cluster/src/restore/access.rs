@@ -31,7 +31,7 @@ pub(super) fn select_cluster_access(
 /// Gives users the conditions of the roles that they had in the backup but lack here, as far as those narrowed a grant
 /// on the whole database. That grant would otherwise open the tables of other tenants.
 pub(super) fn keep_narrowing_conditions(catalog: &Catalog, saved: &ClusterAccess, restored: &mut Arc<DatabaseAccess>) {
-    let source = Access { roles: Arc::clone(&saved.roles), ..Access::default() };
+    let source = Access { roles: saved.roles.clone(), ..Access::default() };
     let id = catalog.next.database;
     let mut target = catalog.clone();
     target.access.databases.insert(id, Arc::clone(restored));

@@ -1,12 +1,13 @@
 //! GRANT, REVOKE and changes of owners, as pure functions on the catalog. The session checks who may make them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Access, BUILT_IN_ROLES, EVERYONE, Grant, MONITOR, Object, Privileges, SIGNAL_BACKEND, TagCondition};
 use crate::catalog::Catalog;
 use crate::id::DatabaseId;
+use crate::shared_map::SharedMap;
 use crate::{Result, fail};
 
 /// The most pairs of an object and a grantee in a cluster.
@@ -66,9 +67,10 @@ impl Catalog {
     ///
     /// If a role or object does not exist, if memberships would form a cycle, or past a limit.
     pub fn change_access(&mut self, changes: &[AccessChange]) -> Result<()> {
-        let before = self.access.count_grants();
+        let before = self.access.clone();
         changes.iter().try_for_each(|change| self.apply_access_change(change))?;
-        if self.access.count_grants() > GRANTS_MAX.max(before) {
+        let count = self.access.count_grants();
+        if count > GRANTS_MAX && count > before.count_grants() {
             fail!(ProgramLimitExceeded, "a cluster can have at most {GRANTS_MAX} grants");
         }
         let adds_member = changes.iter().any(|change| matches!(change, AccessChange::Membership { grants: true, .. }));
@@ -156,8 +158,8 @@ impl Access {
     }
 
     fn has_long_role_chain(&self) -> bool {
-        let mut level: BTreeSet<&String> = self.roles.keys().collect();
-        for _ in 0..=ROLE_DEPTH_MAX {
+        let mut level: BTreeSet<&String> = self.roles.values().flat_map(|role| &role.member_of).collect();
+        for _ in 0..ROLE_DEPTH_MAX {
             level = level.iter().filter_map(|role| self.roles.get(*role)).flat_map(|role| &role.member_of).collect();
         }
         !level.is_empty()
@@ -178,7 +180,7 @@ impl Grant {
     }
 }
 
-fn revoke(grants: &mut BTreeMap<String, Grant>, grantee: &str, privileges: Privileges, only: Option<&TagCondition>) {
+fn revoke(grants: &mut SharedMap<String, Grant>, grantee: &str, privileges: Privileges, only: Option<&TagCondition>) {
     let Some(grant) = grants.get_mut(grantee) else { return };
     if only.is_none() {
         grant.privileges = grant.privileges.without(privileges);

@@ -10,11 +10,12 @@ use super::transfer::{ClusterAccess, SourceAccess};
 use super::{Access, AccessChange, DatabaseAccess, EVERYONE, Object, Privileges, RoleAccess};
 use crate::catalog::{Catalog, Database, User};
 use crate::schema::namespace::split_name;
+use crate::shared_map::SharedMap;
 
 /// The bits for strict privileges, and for the rule of 2.0 about logins without a password.
 const MARKS: Privileges = Privileges::STRICT.with(Privileges::LOCAL_LOGINS);
 
-fn is_strict(enforced: bool, roles: &BTreeMap<String, RoleAccess>) -> bool {
+fn is_strict(enforced: bool, roles: &SharedMap<String, RoleAccess>) -> bool {
     enforced && roles.get(EVERYONE).is_some_and(|everyone| everyone.everywhere.overlaps(Privileges::STRICT))
 }
 
@@ -124,7 +125,7 @@ impl ClusterAccess {
 
     /// Converts saved rights for a restore that brings the accounts `users`. It leaves the mode of its cluster alone.
     pub fn convert<'a>(&mut self, users: impl Iterator<Item = &'a User>) {
-        let roles = Arc::make_mut(&mut self.roles);
+        let roles = &mut self.roles;
         for user in users.filter(|_| !self.enforced) {
             roles.entry(user.name.clone()).or_default().grant_default_access(user);
         }

@@ -1,13 +1,14 @@
 //! Keeps owners and grants in step with the objects and users that are created, replaced and dropped.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use super::{Access, Acl, DatabaseAccess, EVERYONE, Object};
 use crate::catalog::{Catalog, Database};
-use crate::id::{DatabaseId, Suid};
+use crate::id::{ColumnId, DatabaseId, Suid};
 use crate::schema::Relation;
 use crate::schema::namespace::split_name;
+use crate::shared_map::SharedMap;
 
 impl Object {
     /// Returns the object under which a table, a schema or a standalone sequence has its owner.
@@ -40,12 +41,13 @@ impl Access {
         creator: &str,
         replaced_views: &BTreeMap<String, Suid>,
     ) {
-        for record in new.relations.values() {
+        let changes = old.list_changed_relations(new);
+        for record in changes.iter().filter_map(|change| change.new) {
             let before = old.relations.get_by_suid(record.suid);
             if before.is_none() {
                 self.set_creator(new.id, Object::of_record(record), creator);
             }
-            if record.is_hidden() || before.is_some_and(|before| Arc::ptr_eq(before, record)) {
+            if record.is_hidden() {
                 continue;
             }
 
@@ -68,10 +70,11 @@ impl Access {
             }
         }
 
-        let known: BTreeSet<Suid> = old.views.values().map(|view| view.suid).collect();
-        for view in new.views.values().filter(|view| !known.contains(&view.suid)) {
+        let changes = old.list_changed_views(new);
+        let known: BTreeSet<Suid> = changes.iter().filter_map(|change| Some(change.old?.suid)).collect();
+        for view in changes.iter().filter_map(|change| change.new).filter(|view| !known.contains(&view.suid)) {
             let object = Object::Relation(view.suid);
-            match replaced_views.get(&view.name).filter(|replaced| known.contains(replaced)) {
+            match replaced_views.get(&view.name).filter(|suid| old.views.values().any(|view| view.suid == **suid)) {
                 Some(replaced) => self.copy_acl(new.id, &Object::Relation(*replaced), object),
                 None => {
                     self.set_creator(new.id, object.clone(), creator);
@@ -107,23 +110,70 @@ impl Access {
     }
 }
 
+/// Returns the keys of `map` whose objects may have ended when `old` became `new`. The keys are ordered by their
+/// objects, and `first_key` gives the smallest one of an object.
+pub fn list_affected_keys<'a, K: Ord + Clone, V: Clone>(
+    map: &'a SharedMap<K, V>,
+    old: &Database,
+    new: &Database,
+    first_key: impl Fn(Object) -> K,
+) -> Vec<&'a K> {
+    let relations = old.list_changed_relations(new);
+    let views = old.list_changed_views(new);
+    let mut suids: Vec<Suid> = relations.iter().filter_map(|change| Some(change.old?.suid)).collect();
+    suids.extend(views.iter().filter_map(|change| Some(change.old?.suid)));
+
+    let kinds: [fn(Suid) -> Object; 3] =
+        [|suid| Object::Schema(Some(suid)), Object::Relation, |suid| Object::Sequence(suid, ColumnId(0))];
+    let mut keys = Vec::new();
+    for suid in &suids {
+        for kind in kinds {
+            keys.extend(map.range::<K, _>(first_key(kind(*suid))..first_key(kind(suid.next()))).map(|(key, _)| key));
+        }
+    }
+    if !suids.is_empty() {
+        let defaults = Object::Defaults { creator: String::new(), schema: None, sequences: false };
+        keys.extend(map.range::<K, _>(first_key(defaults)..).map(|(key, _)| key));
+    }
+    keys
+}
+
 impl DatabaseAccess {
     /// Removes the entries of objects and roles that do not exist. A view whose owner is gone loses its grants, because
     /// it now reads as the owner of the database.
-    pub fn prune(&mut self, database: &Database, catalog: &Catalog) {
-        let views: BTreeSet<Suid> = database.views.values().map(|view| view.suid).collect();
+    ///
+    /// `pruned` is an earlier version that had no such entries, and whose roles all still exist. Only what has changed
+    /// since then is examined.
+    pub fn prune(&mut self, database: &Database, catalog: &Catalog, pruned: Option<(&Database, &Self)>) {
+        let views = LazyCell::new(|| database.views.values().map(|view| view.suid).collect::<BTreeSet<Suid>>());
         let implied = self.acls.get(&Object::Database).and_then(|acl| acl.owner.as_ref());
         let lacks_implied_owner = implied.is_some_and(|owner| !catalog.has_role(owner));
-        self.acls.retain(|object, acl| {
+        let empty = Self::default();
+        let (old_database, old) = pruned.filter(|_| !lacks_implied_owner).unwrap_or((database, &empty));
+        let changed = old.acls.differences(&self.acls).into_iter().map(|change| change.key);
+        let affected = list_affected_keys(&self.acls, old_database, database, |object| object);
+        let objects: BTreeSet<Object> = changed.chain(affected).cloned().collect();
+
+        for object in objects {
+            let Some(acl) = self.acls.get_mut(&object) else { continue };
             let is_orphan = (acl.owner.is_none() && lacks_implied_owner)
                 || acl.owner.take_if(|owner| !catalog.has_role(owner)).is_some();
-            acl.grants.retain(|grantee, _| grantee == EVERYONE || catalog.has_role(grantee));
-            match object {
+            let old_grants = old.acls.get(&object).map(|acl| acl.grants.clone()).unwrap_or_default();
+            let new_grants = acl.grants.clone();
+            for change in old_grants.differences_by(&new_grants, |_, _| true) {
+                if change.key != EVERYONE && !catalog.has_role(change.key) {
+                    acl.grants.remove(change.key);
+                }
+            }
+            let stays = match &object {
                 Object::Relation(suid) if is_orphan && views.contains(suid) => false,
                 Object::Defaults { creator, .. } if !catalog.has_role(creator) => false,
                 _ => *acl != Acl::default() && object.exists_in(database, &|suid| views.contains(&suid)),
+            };
+            if !stays {
+                self.acls.remove(&object);
             }
-        });
+        }
     }
 }
 

@@ -17,8 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{Catalog, Database};
 use crate::id::{ColumnId, DatabaseId, Suid};
+use crate::shared_map::SharedMap;
 pub use change::AccessChange;
 pub use condition::{TagCondition, TagTest};
+pub use lifecycle::list_affected_keys;
 pub use principal::{Permission, Principal};
 pub use privileges::Privileges;
 
@@ -47,7 +49,7 @@ pub struct Access {
     /// Whether default access has ended for all users. It is false only before the conversion to 2.0.
     pub enforced: bool,
     /// The cluster-wide rights of users, and of [`EVERYONE`]. Those with only the defaults have no entry.
-    pub roles: Arc<BTreeMap<String, RoleAccess>>,
+    pub roles: SharedMap<String, RoleAccess>,
     /// The owners and grants in each database that has any.
     pub databases: BTreeMap<DatabaseId, Arc<DatabaseAccess>>,
 }
@@ -67,7 +69,7 @@ pub struct RoleAccess {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DatabaseAccess {
     /// The access control lists that are not empty.
-    pub acls: BTreeMap<Object, Acl>,
+    pub acls: SharedMap<Object, Acl>,
 }
 
 /// Something in a database on which privileges can be granted. New variants go at the end.
@@ -100,7 +102,7 @@ pub struct Acl {
     /// The owner. `None` means the owner of the database, or `root` for the database itself.
     pub owner: Option<String>,
     /// The grants, by grantee.
-    pub grants: BTreeMap<String, Grant>,
+    pub grants: SharedMap<String, Grant>,
 }
 
 /// The privileges of one grantee on one object.
@@ -142,7 +144,7 @@ impl Access {
 
     /// Returns the cluster-wide rights of a user for modification.
     pub fn role_mut(&mut self, name: &str) -> &mut RoleAccess {
-        Arc::make_mut(&mut self.roles).entry(name.to_owned()).or_default()
+        self.roles.entry(name.to_owned()).or_default()
     }
 
     /// Returns the owner of an object.
@@ -158,5 +160,11 @@ impl Catalog {
     #[must_use]
     pub fn has_role(&self, name: &str) -> bool {
         self.users.contains_key(name) || BUILT_IN_ROLES.contains(&name)
+    }
+
+    /// Returns whether a user or role of `old` no longer exists.
+    #[must_use]
+    pub fn has_lost_users_of(&self, old: &Self) -> bool {
+        old.users.differences_by(&self.users, |_, _| true).iter().any(|change| change.new.is_none())
     }
 }

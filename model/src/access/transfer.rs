@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Access, Acl, DatabaseAccess, Grant, Object, RoleAccess};
 use crate::id::{DatabaseId, Suid};
 use crate::replication::partner::{SchemaChanges, UserRecord};
+use crate::shared_map::SharedMap;
 
 /// The part of [`Access`] that belongs to no database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +16,7 @@ pub struct ClusterAccess {
     /// See [`Access::enforced`].
     pub enforced: bool,
     /// See [`Access::roles`].
-    pub roles: Arc<BTreeMap<String, RoleAccess>>,
+    pub roles: SharedMap<String, RoleAccess>,
 }
 
 /// The privileges that a backup or an archive segment stores with a database.
@@ -38,9 +39,9 @@ pub struct AccessTimes {
     /// The time of [`Access::enforced`].
     pub enforced_ms: i64,
     /// The time of each user's memberships and grants on `*.*`.
-    pub roles: Arc<BTreeMap<String, i64>>,
+    pub roles: SharedMap<String, i64>,
     /// The time of each owner and grant.
-    pub databases: BTreeMap<DatabaseId, Arc<BTreeMap<AclKey, i64>>>,
+    pub databases: BTreeMap<DatabaseId, SharedMap<AclKey, i64>>,
 }
 
 /// One part of an access control list. Between two clusters, the last change of each part wins.
@@ -95,7 +96,7 @@ impl Access {
     /// Returns the privileges to save to an object store together with a database.
     #[must_use]
     pub fn for_backup(&self, database: DatabaseId) -> SavedAccess {
-        let cluster = ClusterAccess { enforced: self.enforced, roles: Arc::clone(&self.roles) };
+        let cluster = ClusterAccess { enforced: self.enforced, roles: self.roles.clone() };
         SavedAccess { cluster, database: self.databases.get(&database).cloned().unwrap_or_default() }
     }
 }
@@ -109,7 +110,7 @@ impl ClusterAccess {
     /// Ends the default access of these users.
     pub fn restrict<'a>(&mut self, users: impl IntoIterator<Item = &'a String>) {
         for name in users {
-            Arc::make_mut(&mut self.roles).entry(name.clone()).or_default().restricted = true;
+            self.roles.entry(name.clone()).or_default().restricted = true;
         }
     }
 }

@@ -14,13 +14,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::schema::sequence::SequenceOptions;
+use crate::shared_map::SharedMap;
 use crate::{ColumnId, Suid};
 
 /// The relation and the column that identify a counter.
 pub type CounterKey = (Suid, ColumnId);
 
 /// The stored entries of counters.
-pub type CounterEntries = BTreeMap<CounterKey, i64>;
+pub type CounterEntries = SharedMap<CounterKey, i64>;
 
 /// The state of a sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

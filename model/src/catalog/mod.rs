@@ -9,6 +9,7 @@ pub mod conversion;
 pub mod counter;
 pub mod defaults;
 pub mod integrity;
+mod lookups;
 pub mod moves;
 pub mod presets;
 pub mod relations;
@@ -28,6 +29,7 @@ use crate::recovery::schedule::Schedule;
 use crate::recovery::stores::Stores;
 use crate::replication::Replication;
 use crate::schema::Relation;
+use crate::shared_map::SharedMap;
 pub use change::{CatalogChange, CatalogOutcome, RelationChange};
 use moves::ClusterOperations;
 use presets::Presets;
@@ -52,14 +54,14 @@ pub struct Catalog {
     /// The dnodes that host a replica of the mnode group.
     pub mnodes: BTreeMap<DnodeId, Mnode>,
     /// The users by name.
-    pub users: BTreeMap<String, User>,
+    pub users: SharedMap<String, User>,
     /// The counters from which new databases, relations, vgroups, dnodes and replicas get their ids.
     pub next: NextIds,
     /// The dnodes that have joined, each with the UUID that its data directory had then. A dnode that returns with a
     /// different UUID has lost its data. The dnode that created the cluster is not listed.
     pub joined: BTreeMap<DnodeId, u128>,
     /// The counters of the sequences that have been used; see [`counter`].
-    pub serials: BTreeMap<(Suid, ColumnId), i64>,
+    pub serials: SharedMap<(Suid, ColumnId), i64>,
     /// The cluster operations in progress, and the records of dropped dnodes.
     pub work: ClusterOperations,
     /// The feature level that all dnodes support, see [`crate::feature_level`].

@@ -6,50 +6,81 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 
-use crate::catalog::View;
+use super::lookups::{Lookup, Lookups};
+use crate::catalog::{Database, View};
 use crate::id::Suid;
 use crate::schema::Relation;
 use crate::schema::property::ForeignKey;
-use crate::schema::sequence::SequenceIndex;
+use crate::shared_map::{Difference, SharedMap, compare_entries};
 
 /// A database's relations, which can be looked up by name or by id. Only the map by name is serialized.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Relations {
-    by_name: BTreeMap<String, Arc<Relation>>,
-    /// Built at the first lookup, and discarded whenever the relations are borrowed mutably.
+    by_name: SharedMap<String, Arc<Relation>>,
+    /// Derived from `earlier` at the first lookup after a mutable borrow.
     #[serde(skip)]
-    lookups: OnceLock<Arc<LookupMaps>>,
+    lookups: OnceLock<Arc<Lookups>>,
+    /// The last indexes that were outdated by a mutable borrow.
+    #[serde(skip)]
+    earlier: Option<Arc<Lookups>>,
 }
 
-/// The maps that find relations by something other than their name.
-#[derive(Default)]
-struct LookupMaps {
-    by_suid: BTreeMap<Suid, Arc<Relation>>,
-    /// The relations whose series name differs from their name.
-    by_series: BTreeMap<String, Arc<Relation>>,
-    /// The foreign keys with their tables, by the series that they reference.
-    references: BTreeMap<String, Vec<(Arc<Relation>, ForeignKey)>>,
-    sequences: OnceLock<SequenceIndex>,
+/// The relations that can be listed without a walk over all others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RelationGroup {
+    /// The records of schemas.
+    Schemas,
+    /// The records of functions, enums and extensions.
+    Definitions,
+    /// The tables that streams write.
+    StreamTargets,
+    /// The records of topics.
+    Topics,
+    /// The tables of materialized views and continuous aggregates.
+    Materialized,
+    /// Hypertables.
+    Hypertables,
+    /// The relations that end with a session.
+    SessionOwned,
+    /// The tables with a default that may name a sequence with its schema.
+    SequenceUsers,
+}
+
+impl RelationGroup {
+    pub(super) const ALL: [Self; 8] = [
+        Self::Schemas,
+        Self::Definitions,
+        Self::StreamTargets,
+        Self::Topics,
+        Self::Materialized,
+        Self::Hypertables,
+        Self::SessionOwned,
+        Self::SequenceUsers,
+    ];
+
+    pub(super) fn includes(self, relation: &Relation) -> bool {
+        match self {
+            Self::Schemas => relation.is_schema(),
+            Self::Definitions => relation.definition().is_some(),
+            Self::StreamTargets => relation.stream().is_some(),
+            Self::Topics => relation.topic().is_some(),
+            Self::Materialized => relation.materialized_query().is_some(),
+            Self::Hypertables => relation.hypertable().is_some(),
+            Self::SessionOwned => relation.owner().is_some(),
+            Self::SequenceUsers => {
+                let mut defaults = relation.columns.iter().filter_map(|column| column.default.as_ref());
+                defaults.any(|text| text.contains('(') && text.contains('.'))
+            }
+        }
+    }
 }
 
 impl Relations {
-    fn lookups(&self) -> &LookupMaps {
-        self.lookups.get_or_init(|| {
-            let mut maps = LookupMaps::default();
-            for relation in self.values() {
-                maps.by_suid.insert(relation.suid, Arc::clone(relation));
-                if relation.series() != relation.name {
-                    maps.by_series.insert(relation.series().to_owned(), Arc::clone(relation));
-                }
-                for key in relation.foreign_keys().filter(|_| !relation.is_hidden()) {
-                    let references = maps.references.entry(key.parent_series.clone()).or_default();
-                    references.push((Arc::clone(relation), key.clone()));
-                }
-            }
-            Arc::new(maps)
-        })
+    pub(crate) fn lookups(&self) -> &Lookups {
+        self.lookups.get_or_init(|| Arc::new(self.earlier.clone().unwrap_or_default().follow(&self.by_name)))
     }
 
     /// Returns the relation with this id.
@@ -58,20 +89,60 @@ impl Relations {
         self.lookups().by_suid.get(&suid)
     }
 
-    pub(crate) fn sequence_index(&self) -> &SequenceIndex {
-        self.lookups().sequences.get_or_init(|| SequenceIndex::build(self.values()))
+    /// Removes the relations with these ids.
+    pub fn remove_by_suids(&mut self, suids: impl IntoIterator<Item = Suid>) {
+        let names: Vec<String> =
+            suids.into_iter().filter_map(|suid| Some(self.get_by_suid(suid)?.name.clone())).collect();
+        for name in names {
+            self.remove(&name);
+        }
     }
 
     /// Returns the relation with this series name.
     #[must_use]
     pub fn get_by_series(&self, series: &str) -> Option<&Arc<Relation>> {
-        self.get(series).filter(|named| named.series() == series).or_else(|| self.lookups().by_series.get(series))
+        let renamed = || self.lookups().find(Lookup::Series(SmolStr::new(series))).last();
+        self.get(series).filter(|named| named.series() == series).or_else(renamed)
+    }
+
+    /// Returns the relation that has the index with this stored name.
+    #[must_use]
+    pub fn get_by_index(&self, stored: &str) -> Option<&Arc<Relation>> {
+        self.lookups().find(Lookup::Index(SmolStr::new(stored))).next()
+    }
+
+    /// Returns the relations of a group in the order of their names, including hidden ones.
+    pub fn group(&self, group: RelationGroup) -> impl Iterator<Item = &Arc<Relation>> {
+        self.lookups().find(Lookup::Group(group))
     }
 
     /// Returns the foreign keys that reference the table with this series name, each with its table.
-    pub(crate) fn references_to(&self, series: &str) -> &[(Arc<Relation>, ForeignKey)] {
-        self.lookups().references.get(series).map_or(&[], Vec::as_slice)
+    pub(crate) fn references_to(&self, series: &str) -> Vec<(Arc<Relation>, ForeignKey)> {
+        let mut references = Vec::new();
+        for table in self.lookups().find(Lookup::Parent(SmolStr::new(series))) {
+            let keys = table.foreign_keys().filter(|key| key.parent_series == series);
+            references.extend(keys.map(|key| (Arc::clone(table), key.clone())));
+        }
+        references
     }
+}
+
+impl Database {
+    /// Returns the relations that are different in `newer`, in the order of their names.
+    #[must_use]
+    pub fn list_changed_relations<'a>(&'a self, newer: &'a Self) -> Vec<Difference<'a, String, Arc<Relation>>> {
+        self.relations.by_name.differences_by(&newer.relations.by_name, is_same)
+    }
+
+    /// Returns the views that are different in `newer`, in the order of their names.
+    #[must_use]
+    pub fn list_changed_views<'a>(&'a self, newer: &'a Self) -> Vec<Difference<'a, String, Arc<View>>> {
+        compare_entries(self.views.iter(), newer.views.iter(), is_same)
+    }
+}
+
+fn is_same<T: PartialEq>(old: &Arc<T>, new: &Arc<T>) -> bool {
+    Arc::ptr_eq(old, new) || old == new
 }
 
 /// Changes to several relations and views of one database, which take effect together or not at all.
@@ -89,7 +160,7 @@ pub struct RelationEdit {
 }
 
 impl Deref for Relations {
-    type Target = BTreeMap<String, Arc<Relation>>;
+    type Target = SharedMap<String, Arc<Relation>>;
 
     fn deref(&self) -> &Self::Target {
         &self.by_name
@@ -98,14 +169,14 @@ impl Deref for Relations {
 
 impl DerefMut for Relations {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.lookups.take();
+        self.earlier = self.lookups.take().or(self.earlier.take());
         &mut self.by_name
     }
 }
 
 impl FromIterator<(String, Arc<Relation>)> for Relations {
     fn from_iter<I: IntoIterator<Item = (String, Arc<Relation>)>>(relations: I) -> Self {
-        Self { by_name: relations.into_iter().collect(), lookups: OnceLock::new() }
+        Self { by_name: relations.into_iter().collect(), ..Self::default() }
     }
 }
 
@@ -138,5 +209,29 @@ mod tests {
         let mut new = old.clone();
         new.insert("t".to_owned(), relation(2));
         assert_eq!((found(&old), found(&new)), ([true, false], [false, true]));
+    }
+
+    #[test]
+    fn a_repeated_sequence_name_returns_to_the_table_that_remains() {
+        let table = |name: &str, suid: u32| {
+            let default = Some(crate::schema::sequence::serial_default("s"));
+            let column = crate::schema::Column {
+                default,
+                ..crate::schema::Column::new(crate::ColumnId(1), "id", crate::DataType::Int)
+            };
+            let bare = Relation::new(name, RelationKind::Plain);
+            (name.to_owned(), Arc::new(Relation { suid: Suid(suid), columns: vec![column], ..bare }))
+        };
+        let list = |relations: &Relations| -> Vec<(bool, u32)> {
+            let sequences = relations.lookups().sequences.values();
+            sequences.map(|sequence| (sequence.name == "s", sequence.relation.suid.0)).collect()
+        };
+        let mut relations = Relations::from_iter([table("a", 2)]);
+        assert_eq!(list(&relations), [(true, 2)]);
+        relations.extend([table("b", 1)]);
+        assert_eq!(list(&relations), [(true, 1), (false, 2)]);
+        relations.remove_by_suids([Suid(1)]);
+        assert_eq!(list(&relations), [(true, 2)]);
+        assert_eq!(relations.lookups().find_owned_sequences(SmolStr::new("a")).count(), 1);
     }
 }

@@ -25,6 +25,7 @@ use crate::error::remote_error::RemoteError;
 use crate::id::{ColumnId, DatabaseId, DnodeId, Suid, VgroupId};
 use crate::options::DatabaseOptions;
 use crate::schema::Relation;
+use crate::shared_map::Difference;
 use backup::{BackupOptions, DatabaseRename, RestoreOptions};
 use schedule::ScheduleChange;
 use stores::MarkedStore;
@@ -155,8 +156,8 @@ impl DdlEdit {
     #[must_use]
     pub fn between(old: &Database, new: &Database, number: u64, time_ms: i64) -> Self {
         let options = (old.options != new.options).then(|| new.options.clone());
-        let relations = differences(&old.relations, &new.relations);
-        let views = differences(&old.views, &new.views);
+        let relations = store_differences(old.list_changed_relations(new));
+        let views = store_differences(old.list_changed_views(new));
         Self { number, time_ms, options, relations, views }
     }
 
@@ -165,27 +166,25 @@ impl DdlEdit {
         if let Some(options) = &self.options {
             database.options = options.clone();
         }
-        apply_differences(&mut database.relations, &self.relations);
-        apply_differences(&mut database.views, &self.views);
+        for (name, now) in &self.relations {
+            match now {
+                Some(now) => database.relations.insert(name.clone(), Arc::clone(now)),
+                None => database.relations.remove(name),
+            };
+        }
+        for (name, now) in &self.views {
+            match now {
+                Some(now) => database.views.insert(name.clone(), Arc::clone(now)),
+                None => database.views.remove(name),
+            };
+        }
     }
 }
 
-type NameMap<T> = BTreeMap<String, Arc<T>>;
-
-fn differences<T: PartialEq>(old: &NameMap<T>, new: &NameMap<T>) -> Vec<(String, Option<Arc<T>>)> {
-    let gone = old.keys().filter(|name| !new.contains_key(*name)).map(|name| (name.clone(), None));
-    let stays = |name: &String, now: &Arc<T>| old.get(name).is_some_and(|was| Arc::ptr_eq(was, now) || was == now);
-    let changed = new.iter().filter(|(name, now)| !stays(name, now));
-    gone.chain(changed.map(|(name, now)| (name.clone(), Some(Arc::clone(now))))).collect()
-}
-
-fn apply_differences<T>(named: &mut NameMap<T>, differences: &[(String, Option<Arc<T>>)]) {
-    for (name, now) in differences {
-        match now {
-            Some(now) => named.insert(name.clone(), Arc::clone(now)),
-            None => named.remove(name),
-        };
-    }
+/// Returns the new definitions by name, with the removals first.
+fn store_differences<T>(mut changes: Vec<Difference<'_, String, Arc<T>>>) -> Vec<(String, Option<Arc<T>>)> {
+    changes.sort_by_key(|change| change.new.is_some());
+    changes.into_iter().map(|change| (change.key.clone(), change.new.cloned())).collect()
 }
 
 /// The part of a catalog that describes one database.

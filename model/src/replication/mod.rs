@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::{Catalog, CatalogChange, User, View};
 use crate::id::{ColumnId, DatabaseId, Suid, VgroupId};
 use crate::schema::Relation;
+use crate::shared_map::SharedMap;
 use pair::Site;
 use partner::PartnerChange;
 
@@ -29,7 +30,7 @@ pub struct Replication {
     pub pairs: BTreeMap<DatabaseId, Arc<DatabaseLinks>>,
     /// When each user was last changed or dropped, in milliseconds since the epoch, so that the later change wins
     /// between two clusters.
-    pub users_ms: BTreeMap<String, i64>,
+    pub users_ms: SharedMap<String, i64>,
 }
 
 /// The connection string of a source cluster. It may contain a password, so it is never displayed.

@@ -13,6 +13,7 @@ use crate::catalog::presets::SettingValues;
 use crate::catalog::{Catalog, CatalogChange};
 use crate::id::{ColumnId, DatabaseId, Suid};
 use crate::replication::{Outbound, RemoteDatabase, ReplicationChange, SourceSchemaChange, UserState};
+use crate::shared_map::SharedMap;
 use crate::{Result, error};
 
 /// The catalog's records of partners: the databases in other clusters with which local databases are or were
@@ -23,12 +24,12 @@ pub struct Partners {
     pub databases: BTreeMap<DatabaseId, Arc<Partner>>,
     /// For each relation, when its name, comment and columns last changed, so that the later change wins between two
     /// clusters. A relation gets an entry when it is altered or receives a definition from the other cluster.
-    pub dates: Arc<BTreeMap<Suid, Arc<RelationDates>>>,
+    pub dates: SharedMap<Suid, Arc<RelationDates>>,
     /// The most recent starts of this cluster's dnodes, by the writer id that each process was given. A replication
     /// partner uses this history to detect that this cluster was rolled back to an older copy of its data.
     pub starts: BTreeMap<u64, DnodeStart>,
     /// The time at which a user of each name was last dropped, in milliseconds since the epoch.
-    pub users_dropped_ms: BTreeMap<String, i64>,
+    pub users_dropped_ms: SharedMap<String, i64>,
     /// For replication that CREATE REPLICA set up in both directions: maps the name of the local REPLICA object to the
     /// name of the one in the other cluster.
     pub reverse_replicas: BTreeMap<String, String>,

@@ -11,6 +11,7 @@ use super::Relation;
 use super::namespace::SearchPath;
 use super::property::{Property, properties};
 use crate::ColumnId;
+use crate::catalog::relations::RelationGroup;
 use crate::catalog::{Database, View};
 use crate::chunk::HypertableOptions;
 use crate::stream::Annotation;
@@ -324,7 +325,7 @@ fn may_call(sql: &str, function: &str) -> bool {
 impl Database {
     /// Returns the records of all functions, enums and extensions.
     pub fn definitions(&self) -> impl Iterator<Item = &Arc<Relation>> {
-        self.relations.values().filter(|record| record.definition().is_some() && !record.is_hidden())
+        self.relations.group(RelationGroup::Definitions).filter(|record| !record.is_hidden())
     }
 
     /// Returns the id, the name and the text of each view, and of each materialized view that REFRESH fills.

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 
+use crate::catalog::relations::RelationGroup;
 use crate::catalog::{Catalog, Database, View};
 use crate::schema::Relation;
 use crate::{Result, error, fail};
@@ -68,9 +69,14 @@ impl Database {
         self.relations.values().filter(|relation| relation.is_table() && !relation.is_hidden())
     }
 
+    /// Returns those of [`Self::tables`] that are in `group`.
+    pub fn tables_of(&self, group: RelationGroup) -> impl Iterator<Item = &Arc<Relation>> {
+        self.relations.group(group).filter(|relation| relation.is_table() && !relation.is_hidden())
+    }
+
     /// Returns the records of all schemas except `public`, which has none.
     pub fn schemas(&self) -> impl Iterator<Item = &Arc<Relation>> {
-        self.relations.values().filter(|relation| relation.is_schema() && !relation.is_hidden())
+        self.relations.group(RelationGroup::Schemas).filter(|relation| !relation.is_hidden())
     }
 
     /// Returns the record of a schema other than `public`.

@@ -475,6 +475,6 @@ impl Database {
     /// Returns the foreign keys that reference `parent`, each with its table.
     #[must_use]
     pub fn references_to(&self, parent: &Relation) -> Vec<(Arc<Relation>, ForeignKey)> {
-        self.relations.references_to(parent.series()).to_vec()
+        self.relations.references_to(parent.series())
     }
 }

@@ -235,17 +235,13 @@ impl Relation {
 impl Database {
     /// Returns the sequences of all schemas, including those of SERIAL and identity columns.
     pub fn sequences(&self) -> impl Iterator<Item = Sequence> {
-        self.relations.sequence_index().all.iter().cloned()
+        self.relations.lookups().sequences.values().map(|sequence| Sequence::clone(sequence))
     }
 
     /// Returns the sequence with this stored name.
     #[must_use]
     pub fn sequence(&self, stored: &str) -> Option<&Sequence> {
-        let index = self.relations.sequence_index();
-        index
-            .all
-            .get(index.all.partition_point(|sequence| sequence.name.as_str() < stored))
-            .filter(|sequence| sequence.name == stored)
+        self.relations.lookups().sequences.get(stored).map(|sequence| &**sequence)
     }
 
     /// Returns the table and the column with which a sequence is dropped.
@@ -261,40 +257,6 @@ impl Database {
 
     /// Returns the sequences that the columns of `table` own.
     pub fn sequences_owned_by(&self, table: &Relation) -> impl Iterator<Item = &Sequence> + use<'_> {
-        let index = self.relations.sequence_index();
-        index.by_owner.get(table.series()).into_iter().flatten().map(|at| &index.all[*at])
-    }
-}
-
-/// The sequences of a database, for lookups by name and by table.
-#[derive(Default)]
-pub(crate) struct SequenceIndex {
-    /// Sorted by name. The names are unique.
-    all: Vec<Sequence>,
-    /// Positions in `all`, by the series name of the owning table.
-    by_owner: std::collections::BTreeMap<String, Vec<usize>>,
-}
-
-impl SequenceIndex {
-    pub(crate) fn build<'a>(relations: impl Iterator<Item = &'a Arc<Relation>>) -> Self {
-        let mut all: Vec<Sequence> =
-            relations.filter(|relation| !relation.is_hidden()).flat_map(Relation::sequences).collect();
-        all.sort_by_key(|sequence| (!sequence.is_standalone(), sequence.relation.created_ms, sequence.key()));
-        // A table that RESTORE TABLE or an earlier release made can repeat the name of another table's sequence.
-        let mut taken = std::collections::BTreeSet::new();
-        for sequence in &mut all {
-            if !taken.insert(sequence.name.clone()) {
-                sequence.name = format!("{}_{}_{}", sequence.name, sequence.relation.suid.0, sequence.column.0);
-            }
-        }
-        all.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut index = Self { all, ..Self::default() };
-        for (at, sequence) in index.all.iter().enumerate() {
-            let declaring_series = (!sequence.is_standalone()).then(|| sequence.relation.series());
-            if let Some(series) = declaring_series.or(sequence.owned_by.as_ref().map(|(series, _)| series.as_str())) {
-                index.by_owner.entry(series.to_owned()).or_default().push(at);
-            }
-        }
-        index
+        self.relations.lookups().find_owned_sequences(table.series().into())
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::presets::Lifetime;
+use crate::catalog::relations::RelationGroup;
 use crate::catalog::{CatalogChange, Database, Vgroup};
 use crate::schema::Relation;
 use crate::schema::property::Property;
@@ -417,19 +418,22 @@ impl Database {
     #[must_use]
     pub fn materialized_table(&self, view: &str) -> Option<&Arc<Relation>> {
         let is_wanted = |stream: &Arc<StreamDefinition>| stream.kind == StreamKind::View && stream.name == view;
-        self.relations.values().find(|table| table.stream().is_some_and(is_wanted))
+        self.relations.group(RelationGroup::StreamTargets).find(|table| table.stream().is_some_and(is_wanted))
     }
 }
 
 impl Catalog {
-    fn all_relations(&self) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
-        self.databases.values().flat_map(|database| database.relations.values().map(move |table| (database, table)))
+    fn list_group(&self, group: RelationGroup) -> impl Iterator<Item = (&Arc<Database>, &Arc<Relation>)> {
+        let databases = self.databases.values();
+        databases.flat_map(move |database| database.relations.group(group).map(move |table| (database, table)))
     }
 
     /// Lists the streams of all databases.
     #[must_use]
     pub fn streams(&self) -> Vec<Stream> {
-        self.all_relations().filter_map(|(database, target)| Stream::of_target(database, target)).collect()
+        self.list_group(RelationGroup::StreamTargets)
+            .filter_map(|(database, target)| Stream::of_target(database, target))
+            .collect()
     }
 
     /// Returns the stream that writes the table `target`.
@@ -441,7 +445,7 @@ impl Catalog {
     /// Lists the topics of all databases.
     #[must_use]
     pub fn topics(&self) -> Vec<Topic> {
-        let topics = self.all_relations().filter_map(|(database, record)| {
+        let topics = self.list_group(RelationGroup::Topics).filter_map(|(database, record)| {
             let query = Arc::clone(record.topic()?);
             Some(Topic { database: Arc::clone(database), record: Arc::clone(record), query })
         });

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::catalog::Database;
+use model::catalog::relations::RelationGroup;
 use model::plane::Command;
 use model::policy::{JobHistory, JobKind, JobRun, PolicyJob};
 use model::schema::Relation;
@@ -108,7 +109,7 @@ impl JobClocks {
 }
 
 fn list_jobs(database: &Database) -> impl Iterator<Item = (&Arc<Relation>, PolicyJob)> {
-    database.tables().flat_map(|table| table.jobs().map(move |job| (table, job)))
+    database.tables_of(RelationGroup::Hypertables).flat_map(|table| table.jobs().map(move |job| (table, job)))
 }
 
 /// The state of the policies that this dnode runs.
@@ -218,7 +219,7 @@ fn list_used_tables(kind: JobKind, table: &PlainTable) -> BTreeSet<Suid> {
     let mut used = BTreeSet::from([table.relation.suid]);
     if let (JobKind::Refresh, Some(query)) = (kind, table.relation.as_view()) {
         let reads_view = table.database.views.values().any(|view| may_contain_name(&query, &view.name));
-        let hypertables = table.database.tables().filter(|source| source.hypertable().is_some());
+        let hypertables = table.database.tables_of(RelationGroup::Hypertables);
         let sources = hypertables.filter(|source| reads_view || may_contain_name(&query, &source.name));
         used.extend(sources.map(|source| source.suid));
     }

@@ -122,7 +122,7 @@ pub(crate) fn merge_schema(
         }
         if step.restricted_views.contains(&view.name) {
             acl.owner = Some(PLACEHOLDER_OWNER.to_owned());
-            Arc::make_mut(catalog.access_times.databases.entry(id).or_default()).remove(&(object, None));
+            catalog.access_times.databases.entry(id).or_default().remove(&(object, None));
         }
     }
     Ok(merge(catalog, &step.access))
@@ -184,7 +184,7 @@ fn merge_role(catalog: &mut Catalog, name: &str, remote: &DatedRole, site: Site)
     let wins = is_later((&access, remote.time_ms), (&local.access, local.time_ms), site);
     if wins {
         *catalog.access.role_mut(name) = access;
-        Arc::make_mut(&mut catalog.access_times.roles).insert(name.to_owned(), remote.time_ms);
+        catalog.access_times.roles.insert(name.to_owned(), remote.time_ms);
     }
     let restricts = remote.access.restricted && !local.access.restricted;
     if restricts {
@@ -259,7 +259,7 @@ impl AclMerger<'_> {
             AclEntry::Grant(name, grant) if grant == Grant::default() => drop(acl.grants.remove(&name)),
             AclEntry::Grant(name, grant) => drop(acl.grants.insert(name, grant)),
         }
-        Arc::make_mut(catalog.access_times.databases.entry(id).or_default()).insert(key, time_ms);
+        catalog.access_times.databases.entry(id).or_default().insert(key, time_ms);
         true
     }
 }

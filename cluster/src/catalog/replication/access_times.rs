@@ -1,10 +1,11 @@
 //! Records when each owner, grant and membership changed, even if the cluster has no partner yet.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use model::access::transfer::AclKey;
-use model::access::{Acl, DatabaseAccess, EVERYONE};
+use model::access::{DatabaseAccess, EVERYONE, list_affected_keys};
 use model::catalog::CatalogChange;
 use model::{Catalog, Suid};
 
@@ -28,19 +29,17 @@ fn record_changes(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
     if before.enforced != after.enforced {
         advance(&mut times.enforced_ms);
     }
-    if !Arc::ptr_eq(&before.roles, &after.roles) {
-        for name in before.roles.keys().chain(after.roles.keys()).collect::<BTreeSet<_>>() {
-            let [was, is] = [before, after].map(|access| access.roles.get(name).cloned().unwrap_or_default());
-            if (was.member_of, was.everywhere) != (is.member_of, is.everywhere) {
-                advance(Arc::make_mut(&mut times.roles).entry(name.clone()).or_default());
-            }
+    for change in before.roles.differences(&after.roles) {
+        let [was, is] = [change.old, change.new].map(|role| role.cloned().unwrap_or_default());
+        if (was.member_of, was.everywhere) != (is.member_of, is.everywhere) {
+            advance(times.roles.entry(change.key.clone()).or_default());
         }
     }
     for id in before.databases.keys().chain(after.databases.keys()).collect::<BTreeSet<_>>() {
         let [was, is] = [before, after].map(|access| access.databases.get(id).cloned().unwrap_or_default());
         if !Arc::ptr_eq(&was, &is) {
             for key in changed_keys(&was, &is) {
-                advance(Arc::make_mut(times.databases.entry(*id).or_default()).entry(key).or_default());
+                advance(times.databases.entry(*id).or_default().entry(key).or_default());
             }
         }
     }
@@ -49,13 +48,11 @@ fn record_changes(old: &Catalog, catalog: &mut Catalog, stamp_ms: i64) {
 /// Returns the keys of the owners and grants that differ.
 pub(super) fn changed_keys(before: &DatabaseAccess, after: &DatabaseAccess) -> BTreeSet<AclKey> {
     let mut keys = BTreeSet::new();
-    let empty = Acl::default();
-    for (one, other) in [(before, after), (after, before)] {
-        for (object, acl) in &one.acls {
-            let other = other.acls.get(object).unwrap_or(&empty);
-            keys.extend((acl.owner != other.owner).then(|| (object.clone(), None)));
-            let changed = acl.grants.iter().filter(|(name, grant)| other.grants.get(*name) != Some(grant));
-            keys.extend(changed.map(|(name, _)| (object.clone(), Some(name.clone()))));
+    for change in before.acls.differences(&after.acls) {
+        let [was, is] = [change.old, change.new].map(|acl| acl.cloned().unwrap_or_default());
+        keys.extend((was.owner != is.owner).then(|| (change.key.clone(), None)));
+        for grant in was.grants.differences(&is.grants) {
+            keys.insert((change.key.clone(), Some(grant.key.clone())));
         }
     }
     keys
@@ -64,18 +61,24 @@ pub(super) fn changed_keys(before: &DatabaseAccess, after: &DatabaseAccess) -> B
 /// Forgets the times of the objects and users that were dropped since `old`.
 pub(super) fn prune(old: &Catalog, catalog: &mut Catalog) {
     let mut times = std::mem::take(&mut catalog.access_times);
-    let has_other_users = old.users.keys().ne(catalog.users.keys());
+    let has_lost_users = catalog.has_lost_users_of(old);
     let exists = |name: &String| name == EVERYONE || catalog.has_role(name);
-    if has_other_users {
-        Arc::make_mut(&mut times.roles).retain(|name, _| exists(name));
+    if has_lost_users {
+        times.roles.retain(|name, _| exists(name));
     }
     times.databases.retain(|id, entry_times| {
         let Some(database) = catalog.database_by_id(*id) else { return false };
-        if has_other_users || old.database_by_id(*id).is_none_or(|before| !Arc::ptr_eq(before, database)) {
-            let views: BTreeSet<Suid> = database.views.values().map(|view| view.suid).collect();
-            Arc::make_mut(entry_times).retain(|(object, grantee), _| {
-                grantee.as_ref().is_none_or(exists) && object.exists_in(database, &|suid| views.contains(&suid))
-            });
+        let known = entry_times.clone();
+        let keys = match old.database_by_id(*id).filter(|_| !has_lost_users) {
+            Some(before) => list_affected_keys(&known, before, database, |object| (object, None)),
+            None => known.keys().collect(),
+        };
+        let views = LazyCell::new(|| database.views.values().map(|view| view.suid).collect::<BTreeSet<Suid>>());
+        for key in keys {
+            let (object, grantee) = key;
+            if !(grantee.as_ref().is_none_or(exists) && object.exists_in(database, &|suid| views.contains(&suid))) {
+                entry_times.remove(key);
+            }
         }
         !entry_times.is_empty()
     });

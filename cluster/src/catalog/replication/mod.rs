@@ -112,7 +112,7 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
         lineage::record_start(old, catalog, stamp_ms);
         users::after_change(old, catalog, change, stamp_ms);
     } else if catalog.replication.pairs.is_empty() && catalog.replication.replicas.is_empty() {
-        catalog.replication.users_ms.clear();
+        catalog.replication.users_ms = Default::default();
     } else if let CatalogChange::PutUser { user: User { name, .. }, .. }
     | CatalogChange::AlterUser { name, .. }
     | CatalogChange::DropUser { name } = change

@@ -32,7 +32,7 @@ pub(super) fn for_relation(catalog: &Catalog, relation: &Relation) -> RelationDa
 
 /// Stores the modification times of a relation in the catalog.
 pub(super) fn store(catalog: &mut Catalog, suid: Suid, dates: RelationDates) {
-    Arc::make_mut(&mut catalog.partners.dates).insert(suid, Arc::new(dates));
+    catalog.partners.dates.insert(suid, Arc::new(dates));
 }
 
 /// Records the modification times after an ALTER, and removes those of dropped relations.
@@ -49,9 +49,7 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
         dropped.extend(relations.map(|relation| relation.suid));
     }
     for suid in dropped {
-        if catalog.partners.dates.contains_key(&suid) {
-            Arc::make_mut(&mut catalog.partners.dates).remove(&suid);
-        }
+        catalog.partners.dates.remove(&suid);
     }
 }
 

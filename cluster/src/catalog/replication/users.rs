@@ -22,11 +22,12 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
     if is_imported || (old.users == catalog.users && old.presets.users == catalog.presets.users) {
         return;
     }
-    let differs = |name: &&String| {
-        old.users.get(*name) != catalog.users.get(*name)
-            || old.presets.users.get(*name) != catalog.presets.users.get(*name)
+    let has_other_settings = |name: &&String| {
+        old.presets.users.get(*name) != catalog.presets.users.get(*name) && catalog.users.contains_key(*name)
     };
-    let changed: BTreeSet<String> = old.users.keys().chain(catalog.users.keys()).filter(differs).cloned().collect();
+    let settings = old.presets.users.keys().chain(catalog.presets.users.keys()).filter(has_other_settings);
+    let accounts = old.users.differences(&catalog.users).into_iter().map(|change| change.key);
+    let changed: BTreeSet<String> = accounts.chain(settings).cloned().collect();
     for name in changed {
         // The user may come from a cluster whose clock is ahead.
         let time_ms = record_change(catalog, &name, stamp_ms.max(user_state(old, &name).time_ms + 1));

@@ -5,8 +5,10 @@ use std::sync::{Arc, Weak};
 
 use model::Catalog;
 use model::access::Object;
-use model::catalog::Database;
+use model::catalog::{Database, View};
+use model::schema::Relation;
 use model::schema::namespace::split_name;
+use model::shared_map::Difference;
 use parking_lot::Mutex;
 
 use crate::tables::names::ResolvedNames;
@@ -56,24 +58,29 @@ impl PlanDependencies {
         if Arc::ptr_eq(before, after) && old_access.map(Arc::as_ptr) == new_access.map(Arc::as_ptr) {
             return true;
         }
-        let [(tables, views), newer] = [before, after].map(|database| {
-            let tables = database.relations.values().filter(|relation| {
-                relation.definition().is_some()
-                    || self.names.contains(if relation.is_schema() {
-                        relation.schema_name()
-                    } else {
-                        relation.local_name()
-                    })
-            });
-            let views = database.views.values().filter(|view| self.names.contains(split_name(&view.name).1));
-            (tables.collect::<Vec<_>>(), views.collect::<Vec<_>>())
-        });
-        let ids = tables.iter().map(|table| table.suid).chain(views.iter().map(|view| view.suid));
-        let acls = [old_access, new_access].into_iter().flatten().flat_map(|access| access.acls.keys());
-        let schemas = acls.filter(|object| matches!(object, Object::Schema(_))).cloned();
-        let mut objects = ids.map(Object::Relation).chain([Object::Database, Object::Contents]).chain(schemas);
+        let is_used_relation = |relation: &Relation| {
+            let name = if relation.is_schema() { relation.schema_name() } else { relation.local_name() };
+            relation.definition().is_some() || self.names.contains(name)
+        };
+        let is_used_view = |view: &View| self.names.contains(split_name(&view.name).1);
+        let is_used_object = |object: &Object| match object {
+            Object::Database | Object::Contents | Object::Schema(_) => true,
+            Object::Relation(suid) => match after.relations.get_by_suid(*suid) {
+                Some(relation) => is_used_relation(relation),
+                None => after.views.values().any(|view| view.suid == *suid && is_used_view(view)),
+            },
+            Object::Sequence(..) | Object::Defaults { .. } => false,
+        };
+        let [old_access, new_access] = [old_access, new_access].map(|access| access.cloned().unwrap_or_default());
+        let changed_acls = old_access.acls.differences(&new_access.acls);
         (before.id, &before.options, &before.vgroups) == (after.id, &after.options, &after.vgroups)
-            && (&tables, &views) == (&newer.0, &newer.1)
-            && objects.all(|object| self.catalog.access.acl(before.id, &object) == new.access.acl(after.id, &object))
+            && !changes_any(&before.list_changed_relations(after), is_used_relation)
+            && !changes_any(&before.list_changed_views(after), is_used_view)
+            && !changed_acls.iter().any(|change| is_used_object(change.key))
     }
+}
+
+/// Returns whether `is_used` holds for the old or the new definition in one of the `changes`.
+fn changes_any<T>(changes: &[Difference<'_, String, Arc<T>>], is_used: impl Fn(&T) -> bool) -> bool {
+    changes.iter().flat_map(|change| [change.old, change.new]).flatten().any(|definition| is_used(definition.as_ref()))
 }

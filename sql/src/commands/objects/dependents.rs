@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use model::catalog::relations::RelationEdit;
+use model::catalog::relations::{RelationEdit, RelationGroup};
 use model::catalog::{CatalogChange, Database, View};
 use model::schema::namespace::{split_name, stored_name};
 use model::schema::property::Property;
@@ -188,8 +188,8 @@ impl DatabaseDrop {
         let mut newly_dropped = self.names.clone();
         while !newly_dropped.is_empty() {
             let mut cascaded = BTreeMap::new();
-            let views =
-                self.database.views.values().cloned().chain(self.database.tables().filter_map(|table| table.as_view()));
+            let materialized = self.database.tables_of(RelationGroup::Materialized).filter_map(|table| table.as_view());
+            let views = self.database.views.values().cloned().chain(materialized);
             for view in views.filter(|view| !self.names.contains_key(&view.name)) {
                 let Some(name) = find_source(&self.database, &view, &newly_dropped) else { continue };
                 let source = format!("{} {name}", newly_dropped[&name]);
@@ -209,7 +209,11 @@ impl DatabaseDrop {
         if !self.names.values().any(|kind| *kind == "sequence") {
             return Ok(());
         }
-        for table in self.database.tables().filter(|table| !self.names.contains_key(&table.name)) {
+        let sequences = self.names.keys().filter_map(|name| self.database.sequence(name));
+        let declaring = sequences.filter(|sequence| !sequence.is_standalone()).map(|sequence| &sequence.relation);
+        let users = declaring.chain(self.database.tables_of(RelationGroup::SequenceUsers));
+        let users: BTreeMap<&String, &Arc<Relation>> = users.map(|table| (&table.name, table)).collect();
+        for table in users.into_values().filter(|table| !self.names.contains_key(&table.name)) {
             for (at, column) in table.columns.iter().enumerate() {
                 let own_sequence =
                     super::own_sequence(&self.database, table, column).map(|sequence| sequence.name.clone());
@@ -370,7 +374,7 @@ fn rename_references(
     let is_affected =
         |text: &String| text.contains("\".\"") && list_sequences(text).iter().any(|name| new_names.contains_key(name));
     let dropped: BTreeSet<Suid> = edit.dropped.iter().copied().collect();
-    for table in database.tables().filter(|table| !dropped.contains(&table.suid)) {
+    for table in database.tables_of(RelationGroup::SequenceUsers).filter(|table| !dropped.contains(&table.suid)) {
         if !table.columns.iter().any(|column| column.default.as_ref().is_some_and(is_affected)) {
             continue;
         }

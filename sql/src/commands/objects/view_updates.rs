@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
+use model::catalog::relations::RelationGroup;
 use model::catalog::{CatalogChange, Database, RelationChange, View};
 use model::schema::namespace::{is_temporary_schema, split_name};
 use model::schema::{Column, Relation, RelationKind};
@@ -265,8 +266,12 @@ impl ViewUpdate {
 fn list_candidates(catalog: &Catalog, database: &Database, name: Option<&str>) -> Vec<(Arc<Database>, Arc<View>)> {
     let mut candidates = Vec::new();
     for owner in catalog.databases.values() {
-        let views =
-            owner.views.values().cloned().chain(owner.tables().filter_map(|table| table.as_view())).filter(|view| {
+        let views = owner
+            .views
+            .values()
+            .cloned()
+            .chain(owner.tables_of(RelationGroup::Materialized).filter_map(|table| table.as_view()))
+            .filter(|view| {
                 (owner.id == database.id || may_contain_name(view, &database.name))
                     && name.is_none_or(|name| may_contain_name(view, name))
             });

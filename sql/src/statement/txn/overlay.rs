@@ -61,7 +61,7 @@ impl OverlayState {
     fn apply(&self, database: &mut Arc<Database>) -> Option<String> {
         let latest = Some(self.latest(database.id)).filter(|latest| !latest.is_empty())?;
         let Database { relations, views, .. } = Arc::make_mut(database);
-        relations.retain(|_, relation| !latest.contains_key(&relation.suid));
+        relations.remove_by_suids(latest.keys().copied());
         views.retain(|_, view| !latest.contains_key(&view.suid));
         let mut duplicate = None;
         for definition in latest.into_values() {

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
+use model::catalog::relations::RelationGroup;
 use model::catalog::{CatalogChange, RelationChange, View};
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, Tables, WriteBatch};
@@ -91,12 +92,11 @@ pub(crate) async fn free_names(context: &mut StatementContext, database: Databas
         return Ok(());
     };
     let wanted: BTreeSet<&String> = names.iter().filter(|name| !overlaid.has_object(name)).collect();
-    let is_named = |table: &&Arc<Relation>| {
-        wanted.contains(&table.name) || table.stream().is_some_and(|stream| wanted.contains(&stream.name))
-    };
+    let targets = stored.relations.group(RelationGroup::StreamTargets);
+    let targets = targets.filter(|table| table.stream().is_some_and(|stream| wanted.contains(&stream.name)));
     // ROLLBACK must bring a plain table or an ordinary view back, so its name stays taken.
     let may_be_final = |table: &&Arc<Relation>| table.is_time_series() || table.topic().is_some();
-    let tables = stored.relations.values().filter(is_named).filter(may_be_final);
+    let tables = wanted.iter().filter_map(|name| stored.relations.get(*name)).chain(targets).filter(may_be_final);
     let mut objects = BTreeMap::new();
     for table in tables {
         let view = table.stream().and_then(|stream| stored.views.get(&stream.name));

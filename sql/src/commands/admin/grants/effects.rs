@@ -1,17 +1,21 @@
 //! Tells the client about the effects of privileges that its statements do not spell out.
 
 use crate::statement::StatementContext;
-use model::Catalog;
 use model::access::{Object, Permission, Privileges};
+use model::catalog::relations::RelationGroup;
+use model::{Catalog, DatabaseId};
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 pub(super) fn report(context: &mut StatementContext, before: &Catalog, grantees: &BTreeSet<String>) {
     let after = context.plane().catalog();
     grantees.iter().for_each(|name| report_grantee(context, before, name));
-    for user in after.users.keys() {
+    let conditioned = list_conditioned(&after);
+    let users = (!conditioned.is_empty()).then(|| after.users.keys());
+    for user in users.into_iter().flatten() {
         let principal = after.principal(user);
         if !principal.is_superuser() && grantees.iter().any(|grantee| principal.is_member_of(grantee)) {
-            report_narrowing(context, before, &after, user);
+            report_narrowing(context, before, &after, user, &conditioned);
         }
     }
     report_widened_views(context, before, &after);
@@ -32,9 +36,12 @@ pub(super) fn report(context: &mut StatementContext, before: &Catalog, grantees:
 
 /// Warns about each materialized view whose next refresh can show rows that its owner's condition on tags has hidden.
 fn report_widened_views(context: &mut StatementContext, before: &Catalog, after: &Catalog) {
-    let tables = || after.databases.values().flat_map(|database| database.tables());
-    let sources: Vec<_> = tables().filter(|table| !table.tags.is_empty()).collect();
-    for view in tables().filter(|table| table.materialized_query().is_some()) {
+    let databases = after.databases.values();
+    let sources = LazyCell::new(|| {
+        let tables = after.databases.values().flat_map(|database| database.tables());
+        tables.filter(|table| !table.tags.is_empty()).collect::<Vec<_>>()
+    });
+    for view in databases.flat_map(|database| database.tables_of(RelationGroup::Materialized)) {
         let widened = sources.iter().find(|source| {
             let [old, new] = [before, after].map(|catalog| catalog.digest_owner_condition(view.suid, source.suid));
             old.zip(new).is_some_and(|(old, new)| old != 0 && old != new)
@@ -47,13 +54,27 @@ fn report_widened_views(context: &mut StatementContext, before: &Catalog, after:
     }
 }
 
-/// Warns about each table of which a user had all rows, and now has only some.
-fn report_narrowing(context: &mut StatementContext, before: &Catalog, after: &Catalog, user: &str) {
+/// Returns the objects that have a grant with a condition on tags.
+fn list_conditioned(catalog: &Catalog) -> Vec<(DatabaseId, &Object)> {
+    let mut objects = Vec::new();
+    for (id, access) in &catalog.access.databases {
+        let acls = access.acls.iter().filter(|(_, acl)| acl.grants.values().any(|grant| !grant.conditional.is_empty()));
+        objects.extend(acls.map(|(object, _)| (*id, object)));
+    }
+    objects
+}
+
+/// Warns about each of the tables `objects` of which a user had all rows, and now has only some.
+fn report_narrowing(
+    context: &mut StatementContext,
+    before: &Catalog,
+    after: &Catalog,
+    user: &str,
+    objects: &[(DatabaseId, &Object)],
+) {
     let old = before.principal(user);
     let new = after.principal(user);
-    for (id, object) in
-        after.access.databases.iter().flat_map(|(id, access)| access.acls.keys().map(move |object| (*id, object)))
-    {
+    for &(id, object) in objects {
         let is_narrowed = |privileges| {
             old.permission(privileges, id, object) == Permission::Full
                 && matches!(new.permission(privileges, id, object), Permission::Conditional(_))

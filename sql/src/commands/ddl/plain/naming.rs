@@ -18,10 +18,7 @@ fn split_prefix(stored: &str) -> (&str, &str) {
 
 /// Returns the table that has the index with this stored name.
 pub(crate) fn find_indexed_table<'a>(database: &'a Database, stored: &str) -> Option<&'a Relation> {
-    let (prefix, name) = split_prefix(stored);
-    let mut tables =
-        database.relations.values().map(|table| &**table).filter(|table| split_prefix(&table.name).0 == prefix);
-    tables.find(|table| table.indexes().chain(&table.implicit_primary_key()).any(|index| index.name == name))
+    database.relations.get_by_index(stored).map(|table| &**table)
 }
 
 /// Checks the length of a name now, because the catalog sees the DDL of a transaction only at COMMIT.
