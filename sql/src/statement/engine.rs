@@ -34,6 +34,7 @@ pub struct Engine {
     /// Cached plans for frequently repeated query texts.
     pub(super) plans: Arc<plan_cache::SharedPlans>,
     pub(crate) ingest: IngestState,
+    pub(super) recently_listed: Arc<sql_context::catalogs::objects::RecentObjects>,
 }
 
 impl Engine {
@@ -46,6 +47,7 @@ impl Engine {
             plane,
             planner,
             scram,
+            recently_listed: Arc::default(),
             settings,
             started_ms: wall_clock_us() / 1000,
             row_locks: Default::default(),

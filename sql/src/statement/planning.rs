@@ -146,6 +146,7 @@ impl StatementContext {
         context.address.clone_from(&self.login.address);
         context.now_us = self.now_us();
         context.statement_us = self.statement_us;
+        context.recently_listed = Arc::clone(&self.engine.recently_listed);
         context.started_ms = self.engine.started_ms;
         context.variables = self.engine.settings.variables.clone();
         context.observer = self.engine.settings.observer.clone();

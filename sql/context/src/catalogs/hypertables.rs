@@ -10,7 +10,7 @@ use model::{Result, TimeRange};
 use syntax::statement::Statement;
 
 use crate::catalogs::chunks::{CHUNK_SCHEMA, Chunk, ChunkLister};
-use crate::catalogs::provider::EqualityFilters;
+use crate::catalogs::filters::EqualityFilters;
 use crate::catalogs::rows::{Cell, RowsBuilder};
 use crate::catalogs::{CatalogContext, visibility};
 use crate::plain_table::PlainTable;

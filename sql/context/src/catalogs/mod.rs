@@ -8,6 +8,7 @@
 //! rows, and [`names`] and [`objects`] assign the oids.
 
 pub mod chunks;
+mod filters;
 pub mod hypertables;
 pub mod jobs;
 pub mod names;
@@ -17,6 +18,8 @@ pub mod pg;
 mod provider;
 pub mod relations;
 pub mod rows;
+pub mod scan;
+mod selection;
 pub mod session_objects;
 pub mod show;
 pub mod sizes;
@@ -89,6 +92,8 @@ pub struct CatalogContext {
     pub fetched: FetchedFacts,
     /// The last result of [`Self::database_objects`].
     pub listed: Arc<parking_lot::Mutex<Option<Arc<objects::DatabaseObjects>>>>,
+    /// The results that earlier statements of all sessions had.
+    pub recently_listed: Arc<objects::RecentObjects>,
     /// The cursors and prepared statements of the session.
     pub objects: Option<Arc<session_objects::SessionObjects>>,
     /// The values of sequences.
@@ -148,6 +153,7 @@ impl CatalogContext {
             views: Arc::default(),
             fetched: FetchedFacts::default(),
             listed: Arc::default(),
+            recently_listed: Arc::default(),
             objects: None,
             sequences: None,
         }
@@ -170,13 +176,13 @@ impl CatalogContext {
         self.catalog.database(&self.database)
     }
 
-    /// Returns the classes and constraints of the current database. They are listed once per statement.
+    /// Returns the classes and constraints of the current database. They are listed once for each of its versions.
     pub fn database_objects(&self) -> Arc<objects::DatabaseObjects> {
         let database = self.current_database();
         let is_dump = dump::is_dumping(self);
         let mut listed = self.listed.lock();
         listed.take_if(|objects| !objects.describes(database, is_dump));
-        Arc::clone(listed.get_or_insert_with(|| Arc::new(objects::DatabaseObjects::new(database, is_dump))))
+        Arc::clone(listed.get_or_insert_with(|| self.recently_listed.get_or_list(database, is_dump)))
     }
 
     /// Returns the session's value of a setting, or else its default, without a unit suffix: a timeout of `1s` is

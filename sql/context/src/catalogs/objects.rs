@@ -1,7 +1,7 @@
 //! Lists the objects of a database as PostgreSQL divides them, into classes and constraints, and finds them by oid.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use model::access::Object;
 use model::catalog::{Database, View};
@@ -13,6 +13,7 @@ use model::{ColumnId, Suid};
 use syntax::statement::DumpedTimeSeries;
 
 use super::names::{self, relation_oid};
+use super::selection::TableIndex;
 
 /// The first oid of the objects that belong to a table, other than its primary key.
 const FIRST_MEMBER_OID: u32 = 0x6000_0000;
@@ -45,6 +46,15 @@ impl Class {
             ClassKind::Table(table) | ClassKind::Index(table, _) => Object::Relation(table.suid),
             ClassKind::View(view) => Object::Relation(view.suid),
             ClassKind::Sequence(sequence) => Object::Sequence(sequence.relation.suid, sequence.column),
+        }
+    }
+
+    /// Returns the id of the table, view or standalone sequence to which the class belongs.
+    pub(super) fn table_id(&self) -> Suid {
+        match &self.kind {
+            ClassKind::Table(table) | ClassKind::Index(table, _) => table.suid,
+            ClassKind::View(view) => view.suid,
+            ClassKind::Sequence(sequence) => sequence.relation.suid,
         }
     }
 
@@ -154,7 +164,7 @@ pub(crate) enum Member {
 /// The classes and constraints of one version of a database.
 #[derive(Default)]
 pub struct DatabaseObjects {
-    database: Option<Arc<Database>>,
+    pub(super) database: Option<Arc<Database>>,
     /// Whether the objects are listed for pg_dump.
     pub(crate) is_dump: bool,
     pub(crate) classes: Vec<Class>,
@@ -164,10 +174,33 @@ pub struct DatabaseObjects {
     oids_by_name: HashMap<String, u32>,
     member_oids: HashMap<(Suid, Member), u32>,
     taken_oids: HashSet<u32>,
+    pub(super) by_table: OnceLock<TableIndex>,
+}
+
+/// The objects of the databases that were last asked for, with the most recent at the end.
+#[derive(Default)]
+pub struct RecentObjects(parking_lot::Mutex<Vec<Arc<DatabaseObjects>>>);
+
+impl RecentObjects {
+    const COUNT_MAX: usize = 8;
+
+    /// Returns the objects of this version of a database. They take the place of those of any other version.
+    pub(super) fn get_or_list(&self, database: Option<&Arc<Database>>, is_dump: bool) -> Arc<DatabaseObjects> {
+        let known = self.0.lock().iter().find(|objects| objects.describes(database, is_dump)).cloned();
+        let objects = known.unwrap_or_else(|| Arc::new(DatabaseObjects::new(database, is_dump)));
+        let identify = |objects: &DatabaseObjects| (objects.database.as_ref().map(|found| found.id), objects.is_dump);
+        let mut recent = self.0.lock();
+        recent.retain(|other| identify(other) != identify(&objects));
+        if recent.len() == Self::COUNT_MAX {
+            recent.remove(0);
+        }
+        recent.push(Arc::clone(&objects));
+        objects
+    }
 }
 
 impl DatabaseObjects {
-    pub(super) fn new(database: Option<&Arc<Database>>, is_dump: bool) -> Self {
+    fn new(database: Option<&Arc<Database>>, is_dump: bool) -> Self {
         let mut objects = Self { database: database.cloned(), is_dump, ..Self::default() };
         let Some(database) = database else { return objects };
         for table in database.tables().filter(|table| !table.is_hidden()) {

@@ -1,63 +1,21 @@
 //! Exposes a system relation as a DataFusion table. Rows are generated when the scan runs, not when it is planned.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::{Result, ScalarValue};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{BinaryExpr, Expr, Operator, TableProviderFilterPushDown, TableType};
+use datafusion::common::Result;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
-use futures::StreamExt as _;
-use futures::stream::BoxStream;
 
-use super::pg::{self, information_schema};
+use super::filters::EqualityFilters;
 use super::relations::SystemRelation;
-use super::rows::RowsBuilder;
-use super::{CatalogContext, static_rows, tdengine};
+use super::scan::SystemScanExec;
+use super::{CatalogContext, names};
 use crate::asynchronous;
 use crate::error::to_datafusion;
-
-/// The `column = 'text'` conditions of a query on a system table, as (column, text) pairs. They let the scan skip rows
-/// that cannot match.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct EqualityFilters(Vec<(String, String)>);
-
-impl EqualityFilters {
-    /// Returns whether a row whose `column` is `value` can satisfy the conditions.
-    pub(super) fn allows(&self, column: &str, value: &str) -> bool {
-        self.0.iter().all(|(name, required)| name != column || required == value)
-    }
-
-    /// Returns the value that `column` must have, if a condition specifies one.
-    pub(super) fn value(&self, column: &str) -> Option<&str> {
-        self.0.iter().find(|(name, _)| name == column).map(|(_, value)| value.as_str())
-    }
-
-    fn from_exprs(filters: &[Expr]) -> Self {
-        Self(filters.iter().filter_map(extract_equality).collect())
-    }
-}
-
-/// Extracts the column and the text from `column = 'text'` or `'text' = column`.
-fn extract_equality(filter: &Expr) -> Option<(String, String)> {
-    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = filter else { return None };
-    let text = |expr: &Expr| match expr {
-        Expr::Literal(
-            ScalarValue::Utf8(Some(text)) | ScalarValue::LargeUtf8(Some(text)) | ScalarValue::Utf8View(Some(text)),
-            _,
-        ) => Some(text.clone()),
-        _ => None,
-    };
-    match (left.as_ref(), right.as_ref()) {
-        (Expr::Column(column), other) | (other, Expr::Column(column)) => Some((column.name.clone(), text(other)?)),
-        _ => None,
-    }
-}
 
 /// The DataFusion table provider for one system relation.
 pub(super) struct SystemTable {
@@ -90,12 +48,16 @@ impl SystemTable {
             Arc::make_mut(&mut context).fetched.counts_chunks = true;
         }
         let reads_sizes = read.any(|(_, column)| matches!(column.name, "reltuples" | "relpages" | "n_live_tup"));
+        let filters = EqualityFilters::from_exprs(filters);
         if reads_sizes {
-            Arc::make_mut(&mut context).fetched.tables = super::sizes::fetch_table_sizes(&self.context, |_| true).await;
+            let selected = self.context.database_objects().select_tables(self.relation, &filters);
+            let oids: Option<BTreeSet<u32>> =
+                selected.map(|suids| suids.into_iter().map(names::relation_oid).collect());
+            let is_needed = |oid: u32| oids.as_ref().is_none_or(|oids| oids.contains(&oid));
+            Arc::make_mut(&mut context).fetched.tables =
+                super::sizes::fetch_table_sizes(&self.context, is_needed).await;
         }
-        let source = SystemScan { relation: self.relation, context, filters: EqualityFilters::from_exprs(filters) };
-        let schema = Arc::clone(&self.relation.arrow);
-        Ok(Arc::new(StreamingTableExec::try_new(schema, vec![Arc::new(source)], projection, None, false, None)?))
+        Ok(Arc::new(SystemScanExec::new(self.relation, context, filters, projection)?))
     }
 }
 
@@ -115,65 +77,12 @@ impl TableProvider for SystemTable {
     }
 
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        let pushdown = |filter: &&Expr| match extract_equality(filter) {
-            Some(_) => TableProviderFilterPushDown::Inexact,
-            None => TableProviderFilterPushDown::Unsupported,
+        let pushdown = |filter: &&Expr| match EqualityFilters::from_exprs([*filter]).list() {
+            [] => TableProviderFilterPushDown::Unsupported,
+            _ => TableProviderFilterPushDown::Inexact,
         };
         Ok(filters.iter().map(pushdown).collect())
     }
 
     asynchronous!(scan);
-}
-
-/// One scan of a system relation.
-struct SystemScan {
-    relation: &'static SystemRelation,
-    context: Arc<CatalogContext>,
-    filters: EqualityFilters,
-}
-
-impl fmt::Debug for SystemScan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.relation.schema, self.relation.name)
-    }
-}
-
-impl PartitionStream for SystemScan {
-    fn schema(&self) -> &SchemaRef {
-        &self.relation.arrow
-    }
-
-    fn execute(&self, _task: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let batches = stream_batches(self.relation, Arc::clone(&self.context), self.filters.clone());
-        let batches = batches.map(|batch| batch.map_err(to_datafusion));
-        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.relation.arrow), batches))
-    }
-}
-
-/// Streams the rows of `relation` in batches.
-fn stream_batches(
-    relation: &'static SystemRelation,
-    context: Arc<CatalogContext>,
-    filters: EqualityFilters,
-) -> BoxStream<'static, model::Result<RecordBatch>> {
-    match relation.name {
-        "ins_tables" | "ins_tags" => super::tdengine::children::list_children(relation, context, filters),
-        _ => futures::stream::once(async move {
-            let mut rows = RowsBuilder::new(relation);
-            if relation.name == "pg_stat_statements" {
-                super::statements::add_totals(&context, &mut rows).await?;
-            } else if relation.schema == super::hypertables::SCHEMA {
-                super::hypertables::add_rows(&context, relation.name, &filters, &mut rows).await?;
-            } else if relation.schema == "pg_catalog" {
-                static_rows::add_rows(&context, &mut rows)?;
-                pg::add_rows(&context, &mut rows);
-            } else if relation.name.starts_with("ins_") || relation.name.starts_with("perf_") {
-                tdengine::add_rows(&context, &mut rows).await?;
-            } else {
-                information_schema::add_rows(&context, &mut rows);
-            }
-            rows.finish()
-        })
-        .boxed(),
-    }
 }

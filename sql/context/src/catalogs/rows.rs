@@ -11,6 +11,7 @@ use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano, IntervalUnit};
 use model::chunk::DAY_US;
 use model::{Error, Result};
 
+use super::filters::EqualityFilters;
 use super::relations::SystemRelation;
 
 /// One value of a system table.
@@ -88,13 +89,24 @@ pub struct RowsBuilder {
     relation: &'static SystemRelation,
     columns: Vec<Vec<Cell>>,
     count: usize,
+    filters: EqualityFilters,
 }
 
 impl RowsBuilder {
     /// Creates an empty builder for `relation`.
     #[must_use]
     pub fn new(relation: &'static SystemRelation) -> Self {
-        Self { relation, columns: relation.columns.iter().map(|_| Vec::new()).collect(), count: 0 }
+        let columns = relation.columns.iter().map(|_| Vec::new()).collect();
+        Self { relation, columns, count: 0, filters: EqualityFilters::default() }
+    }
+
+    pub(super) fn with_filters(self, filters: EqualityFilters) -> Self {
+        Self { filters, ..self }
+    }
+
+    /// Returns the filters of the query. Rows that they reject need not be added.
+    pub(super) fn filters(&self) -> &EqualityFilters {
+        &self.filters
     }
 
     /// Returns the relation that the rows belong to.

@@ -24,13 +24,22 @@ use futures::TryStreamExt;
 use model::scan::{Output, RowsRequest, ScanRequest, Series, TagsRequest};
 use model::{ColumnId, DataPlane, Sid, VgroupId};
 
-use super::late_conditions::{Narrowing, list_branches};
+use super::late_conditions::{Narrowing, list_branches, list_keys};
 use crate::tree::Tree;
 use sql_context::error::{from_datafusion, to_datafusion};
 
 /// Returns `filter` if it is a dynamic filter, which a hash join fills in at run time after reading its build side.
 pub(super) fn as_dynamic_filter(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     filter.is::<DynamicFilterPhysicalExpr>().then(|| Arc::clone(filter))
+}
+
+/// Returns the values that the dynamic filter of a join now allows for a column of a system table, if they are few.
+pub(crate) fn list_system_keys(
+    filter: &Arc<dyn PhysicalExpr>,
+    index: usize,
+    data_type: &DataType,
+) -> Option<Vec<ScalarValue>> {
+    list_keys(&filter.downcast_ref::<DynamicFilterPhysicalExpr>()?.current().ok()?, index, data_type.is_integer())
 }
 
 /// Narrows a scan request to the tables and rows that can satisfy `predicates`, which may be the dynamic filters of

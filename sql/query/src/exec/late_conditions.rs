@@ -115,6 +115,12 @@ impl Narrowing {
     }
 }
 
+/// Returns the values to which a predicate limits a column of integers or texts, if they are few.
+pub(super) fn list_keys(predicate: &PhysicalExprRef, index: usize, is_integer: bool) -> Option<Vec<ScalarValue>> {
+    let data_type = if is_integer { DataType::BigInt } else { DataType::Text };
+    Operand { index, data_type, precision: Precision::default() }.find_values(predicate)
+}
+
 fn list_columns(predicate: &PhysicalExprRef) -> BTreeSet<usize> {
     collect_columns(predicate).iter().map(Column::index).collect()
 }

@@ -213,7 +213,7 @@ pub(crate) fn add_default_acls(context: &CatalogContext, rows: &mut RowsBuilder)
 pub(crate) fn add_standard_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
     let view = rows.relation().name;
     let principal = context.principal();
-    for class in &context.database_objects().classes {
+    for class in context.database_objects().select_classes(rows) {
         let (listed, targets) = list_targets(context, view, class);
         let list = ListedAcl::of_class(context, class);
         for (grantee, held) in list.entries() {

@@ -106,9 +106,11 @@ pub(crate) fn list_system_attributes(relation: &SystemRelation) -> Vec<Attribute
 pub(crate) fn add_attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
     let system = system_relations().map(|(relation, _)| (relation.oid, list_system_attributes(relation)));
-    for (oid, attributes) in
-        system.chain(objects.classes.iter().map(|class| (class.oid, list_attributes(context, class))))
-    {
+    let created = objects.select_classes(rows).into_iter().map(|class| (class.oid, list_attributes(context, class)));
+    for (oid, attributes) in system.chain(created) {
+        if !rows.filters().allows("attrelid", oid) {
+            continue;
+        }
         for (attribute, number) in attributes.into_iter().zip(1..) {
             // The values of an enum are described as oids, which is how PostgreSQL stores them.
             let pg_type = if attribute.enum_record.is_some() { PgType::OID } else { attribute.pg_type };
@@ -149,7 +151,7 @@ pub(crate) fn add_attributes(context: &CatalogContext, rows: &mut RowsBuilder) {
 /// Generates `pg_attrdef`, which holds both defaults and the expressions of generated columns.
 pub(crate) fn add_defaults(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
-    for class in &objects.classes {
+    for class in objects.select_classes(rows) {
         let ClassKind::Table(table) = &class.kind else { continue };
         for (number, column) in names::numbered_columns(table) {
             let attribute = Attribute::from_column(context, table, column);

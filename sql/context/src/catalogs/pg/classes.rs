@@ -42,7 +42,7 @@ pub(crate) fn add_classes(context: &CatalogContext, rows: &mut RowsBuilder) {
     }
 
     let objects = context.database_objects();
-    for class in &objects.classes {
+    for class in objects.select_classes(rows) {
         let (kind, mut cells): (_, Vec<(_, Cell)>) = match &class.kind {
             ClassKind::Table(table) => {
                 let is_referenced =
@@ -106,6 +106,8 @@ pub(crate) fn add_namespaces(context: &CatalogContext, rows: &mut RowsBuilder) {
 
 /// Generates `pg_description`.
 pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let objects = context.database_objects();
+    let (classes, constraints) = (objects.select_classes(rows), objects.select_constraints(rows));
     let mut add = |catalog: u32, oid: u32, number: i16, text: Option<&String>| {
         let Some(text) = text else { return };
         rows.add([
@@ -115,14 +117,13 @@ pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder)
             ("description", text.into()),
         ]);
     };
-    let objects = context.database_objects();
-    for class in &objects.classes {
+    for class in classes {
         add(PG_CLASS, class.oid, 0, class.comment());
         let ClassKind::Table(table) = &class.kind else { continue };
         names::numbered_columns(table)
             .for_each(|(number, column)| add(PG_CLASS, class.oid, number, column.comment.as_ref()));
     }
-    objects.constraints.iter().for_each(|constraint| add(PG_CONSTRAINT, constraint.oid, 0, constraint.comment()));
+    constraints.into_iter().for_each(|constraint| add(PG_CONSTRAINT, constraint.oid, 0, constraint.comment()));
     for record in context.current_database().into_iter().flat_map(|database| database.definitions()) {
         let [catalog, oid] = super::user_objects::address(record);
         add(catalog, oid, 0, record.comment.as_ref());
@@ -134,6 +135,8 @@ pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder)
 
 /// Generates `pg_tables`.
 pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let objects = context.database_objects();
+    let classes = objects.select_classes(rows);
     let mut add = |schema: &str, name: &str, owner: &str, has_indexes: bool, has_policies: bool| {
         rows.add([
             ("schemaname", schema.into()),
@@ -148,8 +151,7 @@ pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
     system_relations()
         .filter(|(relation, _)| relation.kind == "r")
         .for_each(|(relation, _)| add(relation.schema, relation.name, ROOT, false, false));
-    let objects = context.database_objects();
-    for class in &objects.classes {
+    for class in classes {
         if let ClassKind::Table(table) = &class.kind
             && !table.is_materialized_view()
             && objects.find_view(class).is_none()
@@ -168,6 +170,8 @@ pub(crate) fn add_tables(context: &CatalogContext, rows: &mut RowsBuilder) {
 
 /// Generates `pg_views`.
 pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let objects = context.database_objects();
+    let classes = objects.select_classes(rows);
     let mut add = |schema: &str, name: &str, owner: &str, query: Cell| {
         rows.add([
             ("schemaname", schema.into()),
@@ -179,8 +183,7 @@ pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
     system_relations()
         .filter(|(relation, _)| relation.kind == "v")
         .for_each(|(relation, _)| add(relation.schema, relation.name, ROOT, Cell::Null));
-    let objects = context.database_objects();
-    for class in &objects.classes {
+    for class in classes {
         if let Some(view) = &objects.find_view(class) {
             add(
                 &class.schema,
@@ -195,7 +198,12 @@ pub(crate) fn add_views(context: &CatalogContext, rows: &mut RowsBuilder) {
 /// Generates `pg_stat_all_tables`, `pg_statio_all_tables` or their forms for users' tables.
 pub(crate) fn add_table_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
     let has_row_count = rows.relation().name.starts_with("pg_stat_");
-    for class in context.database_objects().classes.iter().filter(|class| matches!(class.kind, ClassKind::Table(_))) {
+    for class in context
+        .database_objects()
+        .select_classes(rows)
+        .into_iter()
+        .filter(|class| matches!(class.kind, ClassKind::Table(_)))
+    {
         let size = context.fetched.tables.get(&class.oid).copied().flatten();
         let names =
             [("relid", class.oid.into()), ("schemaname", (&class.schema).into()), ("relname", (&class.name).into())];
@@ -205,7 +213,7 @@ pub(crate) fn add_table_statistics(context: &CatalogContext, rows: &mut RowsBuil
 
 /// Generates `pg_stat_all_indexes`, `pg_statio_all_indexes` or their forms for users' indexes.
 pub(crate) fn add_index_statistics(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for class in &context.database_objects().classes {
+    for class in context.database_objects().select_classes(rows) {
         let ClassKind::Index(table, _) = &class.kind else { continue };
         rows.add([
             ("relid", names::relation_oid(table.suid).into()),

@@ -15,7 +15,7 @@ use crate::catalogs::{CatalogContext, static_rows};
 
 /// Generates `pg_index`.
 pub(crate) fn add_indexes(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for class in &context.database_objects().classes {
+    for class in context.database_objects().select_classes(rows) {
         let ClassKind::Index(table, index) = &class.kind else { continue };
         // As in PostgreSQL, an expression has the column number 0, and its text is listed in `indexprs`.
         let mut numbers = Vec::new();
@@ -64,7 +64,7 @@ pub(crate) fn add_indexes(context: &CatalogContext, rows: &mut RowsBuilder) {
 
 /// Generates `pg_indexes`.
 pub(crate) fn add_index_definitions(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for class in &context.database_objects().classes {
+    for class in context.database_objects().select_classes(rows) {
         let ClassKind::Index(table, index) = &class.kind else { continue };
         rows.add([
             ("schemaname", (&class.schema).into()),
@@ -82,8 +82,11 @@ fn number_columns(table: &Relation, columns: &[ColumnId]) -> Cell {
 /// Generates `pg_constraint`.
 pub(crate) fn add_constraints(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
-    for constraint in &objects.constraints {
+    for constraint in objects.select_constraints(rows) {
         let (table, (code, _)) = (&constraint.table, constraint.code_and_keyword());
+        if !rows.filters().allows("contype", code) {
+            continue;
+        }
         let mut cells = vec![
             ("oid", constraint.oid.into()),
             ("conname", constraint.name().into()),
@@ -119,7 +122,7 @@ pub(crate) fn add_constraints(context: &CatalogContext, rows: &mut RowsBuilder) 
 
 /// Generates one of the views of `information_schema` whose rows start from a constraint.
 pub(crate) fn add_standard_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for constraint in &context.database_objects().constraints {
+    for constraint in context.database_objects().select_constraints(rows) {
         if !crate::catalogs::visibility::is_listed(context, &model::access::Object::Relation(constraint.table.suid)) {
             continue;
         }

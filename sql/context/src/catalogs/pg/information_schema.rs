@@ -97,6 +97,8 @@ fn table_type(context: &CatalogContext, class: &Class) -> Option<&'static str> {
 }
 
 fn tables(context: &CatalogContext, rows: &mut RowsBuilder) {
+    let objects = context.database_objects();
+    let classes = objects.select_classes(rows);
     let mut add = |schema: &str, name: &str, kind: &str, is_writable: bool| {
         let cells =
             [("table_type", kind.into()), ("is_insertable_into", yes_or_no(is_writable)), ("is_typed", "NO".into())];
@@ -105,7 +107,7 @@ fn tables(context: &CatalogContext, rows: &mut RowsBuilder) {
     for (system, _) in system_relations() {
         add(system.schema, system.name, if system.kind == "r" { "BASE TABLE" } else { "VIEW" }, false);
     }
-    for class in &context.database_objects().classes {
+    for class in classes {
         let Some(kind) = table_type(context, class) else { continue };
         add(&class.schema, &class.name, kind, matches!(class.kind, ClassKind::Table(_)));
     }
@@ -199,7 +201,9 @@ fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
             add_column(context, rows, (system.schema, system.name), number, attribute, false);
         }
     }
-    for class in context.database_objects().classes.iter().filter(|class| table_type(context, class).is_some()) {
+    for class in
+        context.database_objects().select_classes(rows).into_iter().filter(|class| table_type(context, class).is_some())
+    {
         let is_writable = matches!(class.kind, ClassKind::Table(_));
         for (attribute, number) in list_attributes(context, class).into_iter().zip(1..) {
             add_column(context, rows, (&class.schema, &class.name), number, attribute, is_writable);
@@ -208,7 +212,9 @@ fn columns(context: &CatalogContext, rows: &mut RowsBuilder) {
 }
 
 fn views(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for class in context.database_objects().classes.iter().filter(|class| table_type(context, class).is_some()) {
+    for class in
+        context.database_objects().select_classes(rows).into_iter().filter(|class| table_type(context, class).is_some())
+    {
         let Some(view) = &context.database_objects().find_view(class) else { continue };
         rows.add([
             ("table_catalog", (&context.database).into()),

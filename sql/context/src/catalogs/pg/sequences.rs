@@ -10,7 +10,7 @@ use crate::catalogs::{CatalogContext, names, visibility};
 
 /// Generates the relation that `rows.relation()` selects.
 pub(crate) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
-    for class in &context.database_objects().classes {
+    for class in context.database_objects().select_classes(rows) {
         let ClassKind::Sequence(sequence) = &class.kind else { continue };
         let options = sequence.options;
         let (pg_type, _) = names::column_type(sequence.options.data_type);

@@ -18,7 +18,7 @@ use model::schema::{ChildTable, Column, Relation, RelationKind};
 use model::{DataType, Error, Result, VgroupId};
 
 use super::{all_relations, system_tables, type_name};
-use crate::catalogs::provider::EqualityFilters;
+use crate::catalogs::filters::EqualityFilters;
 use crate::catalogs::relations::SystemRelation;
 use crate::catalogs::rows::{Cell, RowsBuilder, timestamp_cell};
 use crate::catalogs::{CatalogContext, latest_catalog, visibility};

@@ -32,9 +32,11 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 
 use crate::exec::aggregate::VgroupAggregateExec;
+use crate::exec::join_filter::list_system_keys;
 use crate::exec::scan::VgroupScanExec;
 use crate::plan::rule_wrapper::{PhysicalRule, wrap_physical_rule};
 use crate::tree::Tree;
+use sql_context::catalogs::scan::SystemScanExec;
 
 /// Corrects DataFusion's rule for dynamic filters. Returns other rules unchanged.
 pub(crate) fn route_by_position(rule: PhysicalRule) -> PhysicalRule {
@@ -53,6 +55,9 @@ fn route_filters(plan: Arc<dyn ExecutionPlan>, filters: Vec<PhysicalExprRef>) ->
     }
     if let Some(groups) = plan.downcast_ref::<VgroupAggregateExec>().filter(|_| !filters.is_empty()) {
         return Ok(Arc::new(groups.with_dynamic_filters(filters)));
+    }
+    if let Some(scan) = plan.downcast_ref::<SystemScanExec>() {
+        return Ok(Arc::new(scan.with_join_filters(filters, list_system_keys)));
     }
     if let Some(filter) = plan.downcast_ref::<FilterExec>()
         && split_conjunction(filter.predicate()).iter().all(|part| part.is::<DynamicFilterPhysicalExpr>())
