@@ -59,14 +59,6 @@ fn from_io(io: &std::io::Error) -> Error {
         return inner.clone();
     }
     let text = io.to_string();
-    if text.contains("used disk space during the spilling process") {
-        return error!(ConfigurationLimitExceeded, "the query exceeded the size limit for temporary files")
-            .with_detail(clean_message(text.split(". Please").next().unwrap_or(&text)))
-            .with_hint(
-                "Narrow the time range, select fewer columns, or raise the limit for temporary files \
-                     (the server setting \"temp_bytes\")",
-            );
-    }
     if io.kind() == std::io::ErrorKind::StorageFull || text.contains("No space left on device") {
         return error!(DiskFull, "could not write to a temporary file: {text}")
             .with_hint("Free space on the data directory's disk");

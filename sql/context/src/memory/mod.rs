@@ -4,6 +4,7 @@
 
 pub mod admission;
 pub mod query_context;
+mod temp_files;
 pub mod unread;
 mod users;
 
@@ -12,13 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use datafusion::error::Result;
-use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
+use datafusion::execution::disk_manager::DEFAULT_MAX_TEMP_DIRECTORY_SIZE;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use tokio::runtime::Handle;
 
 use admission::{Admission, QueryPool};
+use temp_files::{FileFactory, TempFolder};
 use unread::UnreadResults;
 
 /// The bytes of read buffer for each temporary file that a sort merges. They are not included in the memory that the
@@ -114,6 +116,7 @@ pub struct SqlMemory {
     admission: Arc<Admission>,
     unread: Arc<UnreadResults>,
     spilled: Arc<AtomicU64>,
+    temp: Arc<TempFolder>,
 }
 
 /// A guard that, when dropped, adds the bytes that a query spilled to the total.
@@ -158,11 +161,12 @@ impl SqlMemory {
         let partitions =
             settings.target_partitions.clamp(1, (admission.quota() / PARTITION_BYTES_MIN).max(PARTITIONS_MIN));
         query_context::install_propagator();
-        let mut disk = DiskManager::builder().with_max_spill_merge_fan_in(merge_fan_in(partitions, admission.quota()));
-        if let Some(temp) = &settings.temp {
-            disk = disk.with_mode(DiskManagerMode::Directories(vec![temp.folder.clone()]));
-            disk = disk.with_max_temp_directory_size(temp.bytes_max);
-        }
+        let in_system_folder =
+            || TempFiles { folder: std::env::temp_dir(), bytes_max: DEFAULT_MAX_TEMP_DIRECTORY_SIZE };
+        let temp = settings.temp.clone().unwrap_or_else(in_system_folder);
+        let temp = Arc::new(TempFolder { settings: temp, bytes: AtomicU64::new(0), files: AtomicU64::new(0) });
+        let files = FileFactory { folder: Arc::clone(&temp), user_limit: None };
+        let disk = files.into_builder(merge_fan_in(partitions, admission.quota()));
         // Each running query gets its own pool.
         let planning = Arc::new(QueryPool::without_slot(&admission));
         let runtime = RuntimeEnvBuilder::new().with_memory_pool(planning).with_disk_manager_builder(disk);
@@ -171,7 +175,7 @@ impl SqlMemory {
         let runtime = runtime.build_arc()?;
         let staging = pool.open_account(model::access::ROOT, true);
         let unread = Arc::new(UnreadResults::new(settings.memory_bytes));
-        Ok(Self { runtime, staging, pool, staging_max, partitions, admission, unread, spilled: Arc::default() })
+        Ok(Self { runtime, staging, pool, staging_max, partitions, admission, unread, spilled: Arc::default(), temp })
     }
 
     /// Returns a handle to the same memory that charges staged rows and temporary files to `user`.
@@ -180,10 +184,8 @@ impl SqlMemory {
         let account = self.pool.open_account(user, catalog.is_superuser(user));
         let mut memory = Self { staging: account.clone(), ..self.clone() };
         if let Some(megabytes_max) = catalog.user_limit(user, model::catalog::attributes::Attribute::MaxTempMb) {
-            let disk = Arc::clone(&self.runtime.disk_manager);
-            let limited = DiskManager::builder()
-                .with_max_spill_merge_fan_in(disk.max_spill_merge_fan_in())
-                .with_temp_file_factory(Arc::new(users::LimitedFiles { disk, account, megabytes_max }));
+            let files = FileFactory { folder: Arc::clone(&self.temp), user_limit: Some((account, megabytes_max)) };
+            let limited = files.into_builder(self.runtime.disk_manager.max_spill_merge_fan_in());
             Arc::make_mut(&mut memory.runtime).disk_manager =
                 Arc::new(limited.build().expect("no directory is created"));
         }
@@ -259,17 +261,15 @@ impl SqlMemory {
     /// Returns the current usage.
     #[must_use]
     pub fn usage(&self) -> QueryMemory {
-        let disk = &self.runtime.disk_manager;
-        let files = disk.spilling_progress();
         let (large, waiting) = self.admission.large_query_counts();
         QueryMemory {
             queries: self.admission.reserved() as u64,
             large: large as u64,
             waiting: waiting as u64,
             staging: self.pool.used() as u64,
-            spilled: files.current_bytes,
-            spilled_max: disk.max_temp_directory_size(),
-            files: files.active_files_count as u64,
+            spilled: self.temp.bytes.load(Ordering::Relaxed),
+            spilled_max: self.temp.settings.bytes_max,
+            files: self.temp.files.load(Ordering::Relaxed),
             spilled_total: self.spilled.load(Ordering::Relaxed),
         }
     }

@@ -1,16 +1,11 @@
 //! Counts staged rows and temporary files by user, so that one user cannot take them from all others.
 
 use std::collections::HashMap;
-use std::io::{self, Write};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use datafusion::common::{DataFusionError, Result};
-use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::memory_pool::{MemoryPool, MemoryReservation};
-use datafusion::execution::{SpillFile, SpillWriter, TempFileFactory};
-use futures::Stream;
 use parking_lot::Mutex;
 
 /// The pool is this many times as large as its reserve.
@@ -31,7 +26,7 @@ pub(super) struct UserAccount {
     pool: Arc<StagingPool>,
     is_superuser: AtomicBool,
     staged: AtomicUsize,
-    spilled: AtomicU64,
+    pub(super) spilled: AtomicU64,
 }
 
 impl StagingPool {
@@ -107,78 +102,6 @@ impl MemoryPool for UserAccount {
 
     fn reserved(&self) -> usize {
         self.staged.load(Relaxed)
-    }
-}
-
-/// Creates the server's temporary files for a user who has MAX_TEMP_MB.
-#[derive(Clone)]
-pub(super) struct LimitedFiles {
-    pub(super) disk: Arc<DiskManager>,
-    pub(super) account: Arc<UserAccount>,
-    pub(super) megabytes_max: u64,
-}
-
-/// The bytes of one temporary file, which count for its user until it is deleted.
-struct FileCharge {
-    files: LimitedFiles,
-    bytes: AtomicU64,
-}
-
-impl Drop for FileCharge {
-    fn drop(&mut self) {
-        self.files.account.spilled.fetch_sub(*self.bytes.get_mut(), Relaxed);
-    }
-}
-
-/// A temporary file or its writer, with the file's charge.
-struct Charged<T>(T, Arc<FileCharge>);
-
-impl TempFileFactory for LimitedFiles {
-    fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
-        let charge = FileCharge { files: self.clone(), bytes: AtomicU64::new(0) };
-        Ok(Arc::new(Charged(self.disk.create_tmp_file(description)?, Arc::new(charge))))
-    }
-}
-
-impl SpillFile for Charged<Arc<dyn SpillFile>> {
-    fn path(&self) -> Option<&std::path::Path> {
-        self.0.path()
-    }
-
-    fn size(&self) -> Option<u64> {
-        self.0.size()
-    }
-
-    fn read_stream(&self) -> Result<Pin<Box<dyn Stream<Item = Result<bytes::Bytes>> + Send>>> {
-        self.0.read_stream()
-    }
-
-    fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
-        Ok(Box::new(Charged(self.0.open_writer()?, Arc::clone(&self.1))))
-    }
-}
-
-impl Write for Charged<Box<dyn SpillWriter>> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (LimitedFiles { account, megabytes_max, .. }, length) = (&self.1.files, bytes.len() as u64);
-        self.1.bytes.fetch_add(length, Relaxed);
-        if account.spilled.fetch_add(length, Relaxed) + length > megabytes_max << 20 {
-            return Err(io::Error::other(model::error!(
-                ConfigurationLimitExceeded,
-                "the temporary files of this user exceed its MAX_TEMP_MB of {megabytes_max}"
-            )));
-        }
-        self.0.write_all(bytes).map(|()| bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
-impl SpillWriter for Charged<Box<dyn SpillWriter>> {
-    fn finish(&mut self) -> Result<()> {
-        self.0.finish()
     }
 }
 
