@@ -15,6 +15,7 @@ mod conversion;
 mod dashboard_plans;
 mod ddl_races;
 mod disk_space;
+mod distinct_aggregates;
 mod drills;
 mod durability;
 mod fencing;

@@ -1,12 +1,10 @@
-//! `sum(DISTINCT x)` and `avg(DISTINCT x)` in a query that also has other aggregates. The distinct values are collected
-//! until the input ends.
+//! `sum(DISTINCT x)` and `avg(DISTINCT x)` as window functions. The planner removes DISTINCT from other calls.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
-use datafusion::arrow::array::{Array, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::arrow::array::{Array, ArrayRef};
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::Accumulator;
 
 /// An accumulator that collects distinct values and then passes each of them once to another accumulator.
@@ -35,14 +33,11 @@ impl DistinctAccumulator {
     ) -> Self {
         Self { values: HashMap::new(), bytes: 0, data_type, inner, average }
     }
+}
 
-    /// Returns the state field passed from the partial to the final aggregation step: the list of distinct values.
-    pub(super) fn state_field(name: String, data_type: DataType) -> FieldRef {
-        let item = Field::new_list_field(data_type, true);
-        Arc::new(Field::new(name, DataType::List(Arc::new(item)), true))
-    }
-
-    fn insert_values(&mut self, array: &ArrayRef) -> Result<()> {
+impl Accumulator for DistinctAccumulator {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        let array = &values[0];
         for row in (0..array.len()).filter(|row| array.is_valid(*row)) {
             let value = ScalarValue::try_from_array(array, row)?.compacted();
             let bytes = value.size() - size_of::<ScalarValue>();
@@ -53,12 +48,6 @@ impl DistinctAccumulator {
             }
         }
         Ok(())
-    }
-}
-
-impl Accumulator for DistinctAccumulator {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.insert_values(&values[0])
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
@@ -92,15 +81,10 @@ impl Accumulator for DistinctAccumulator {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let values: Vec<ScalarValue> = self.values.keys().cloned().collect();
-        Ok(vec![ScalarValue::List(ScalarValue::new_list_nullable(&values, &self.data_type))])
+        internal_err!("a window function has no partial state")
     }
 
-    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let lists = states[0].as_list::<i32>();
-        for row in (0..lists.len()).filter(|row| lists.is_valid(*row)) {
-            self.insert_values(&lists.value(row))?;
-        }
-        Ok(())
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        self.state().map(drop)
     }
 }

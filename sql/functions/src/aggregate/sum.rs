@@ -108,9 +108,6 @@ impl AggregateUDFImpl for Sum {
         let field = |name: &str, data_type| Arc::new(Field::new(format_state_name(args.name, name), data_type, true));
         let count = field("count", DataType::UInt64);
         Ok(match input {
-            _ if args.is_distinct => {
-                vec![DistinctAccumulator::state_field(format_state_name(args.name, "distinct"), input)]
-            }
             DataType::Float64 => vec![field("sum", input), field("lost", DataType::Float64), count],
             DataType::Interval(_) => vec![field("sum", input), count],
             _ if self.average => vec![field("sum", exact::state_type(&input)), count],

@@ -8,6 +8,7 @@ pub(crate) mod barrier;
 pub(crate) mod boilerplate;
 pub(crate) mod checkpoints;
 pub(crate) mod derived_groups;
+pub(crate) mod distinct;
 pub(crate) mod encoding;
 pub(crate) mod end_rows;
 pub mod fill;

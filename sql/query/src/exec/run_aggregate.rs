@@ -17,7 +17,10 @@ use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::logical_expr::{ColumnarValue, EmitTo, GroupsAccumulator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion::physical_expr::{EquivalenceProperties, GroupsAccumulatorAdapter, PhysicalExprRef};
+use datafusion::physical_expr::{
+    EquivalenceProperties, GroupsAccumulatorAdapter, LexOrdering, OrderingRequirements, PhysicalExprRef,
+};
+use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
@@ -73,6 +76,8 @@ pub(crate) struct RunAggregateExec {
     input: Arc<dyn ExecutionPlan>,
     keys: Arc<[PhysicalExprRef]>,
     calls: Arc<[AggregateCall]>,
+    /// The order of the input, if calls with ORDER BY rely on it.
+    order: Option<LexOrdering>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -91,7 +96,22 @@ impl RunAggregateExec {
             EmissionType::Both,
             Boundedness::Bounded,
         );
-        Self { input, keys, calls, properties: Arc::new(properties), metrics: ExecutionPlanMetricsSet::new() }
+        let metrics = ExecutionPlanMetricsSet::new();
+        Self { input, keys, calls, order: None, properties: Arc::new(properties), metrics }
+    }
+
+    /// Returns a replacement for a partial aggregation that has neither grouping sets nor volatile keys.
+    pub(crate) fn from_partial(aggregate: &AggregateExec) -> Self {
+        let input = aggregate.input();
+        let calls = aggregate.aggr_expr().iter().zip(aggregate.filter_expr()).map(|(function, filter)| AggregateCall {
+            function: Arc::clone(function),
+            filter: filter.clone(),
+            input: CallInput::Rows,
+        });
+        let is_ordered = aggregate.aggr_expr().iter().any(|call| !call.order_bys().is_empty());
+        let order = input.output_ordering().filter(|_| is_ordered).cloned();
+        let keys = aggregate.group_expr().input_exprs().into();
+        Self { order, ..Self::new(Arc::clone(input), keys, calls.collect(), aggregate.schema()) }
     }
 
     pub(crate) fn keys(&self) -> &[PhysicalExprRef] {
@@ -141,8 +161,13 @@ impl DisplayAs for RunAggregateExec {
 impl ExecutionPlan for RunAggregateExec {
     plan_methods!(name = "RunAggregateExec", properties, one_input, no_expressions, metrics);
 
+    fn required_input_ordering(&self) -> Vec<Option<OrderingRequirements>> {
+        vec![self.order.clone().map(OrderingRequirements::from)]
+    }
+
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(Self::new(children.swap_remove(0), Arc::clone(&self.keys), Arc::clone(&self.calls), self.schema())))
+        let plan = Self::new(children.swap_remove(0), Arc::clone(&self.keys), Arc::clone(&self.calls), self.schema());
+        Ok(Arc::new(Self { order: self.order.clone(), ..plan }))
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
@@ -183,7 +208,7 @@ impl RunReader {
         let mut keys =
             (!self.plan.keys.is_empty()).then(|| new_group_values(key_schema, &GroupOrdering::None)).transpose()?;
         let mut accumulators =
-            self.plan.calls.iter().map(AggregateCall::create_accumulator).collect::<Result<Vec<_>>>()?;
+            self.plan.calls.iter().map(|call| create_accumulator(&call.function)).collect::<Result<Vec<_>>>()?;
 
         // These are partial states, so a group may be returned more than once. If memory runs out, it is therefore
         // enough to return the groups early.
@@ -290,15 +315,16 @@ fn evaluate_keys(keys: &[PhysicalExprRef], batch: &RecordBatch) -> Result<Vec<Ar
     keys.iter().map(evaluate).collect()
 }
 
-impl AggregateCall {
-    fn create_accumulator(&self) -> Result<Box<dyn GroupsAccumulator>> {
-        if self.function.groups_accumulator_supported() {
-            return self.function.create_groups_accumulator();
-        }
-        let function = Arc::clone(&self.function);
-        Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
+/// Creates an accumulator for many groups, also if the function has none of its own.
+pub(super) fn create_accumulator(function: &Arc<AggregateFunctionExpr>) -> Result<Box<dyn GroupsAccumulator>> {
+    if function.groups_accumulator_supported() {
+        return function.create_groups_accumulator();
     }
+    let function = Arc::clone(function);
+    Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
+}
 
+impl AggregateCall {
     /// Computes `count` for each run between `borders`.
     fn count_runs(&self, batch: &RecordBatch, borders: &[usize]) -> Result<ArrayRef> {
         let mut counted = BooleanBuffer::new_set(batch.num_rows());
@@ -340,8 +366,11 @@ impl AggregateCall {
         };
         let counts = || read_counts(batch.num_columns() - 1, 1);
 
-        let evaluate =
-            || evaluate_all(&[self.function.expressions(), Vec::from_iter(self.filter.clone())].concat(), batch);
+        let evaluate = || {
+            let mut inputs = self.function.expressions();
+            inputs.extend(self.function.order_bys().iter().map(|key| Arc::clone(&key.expr)).chain(self.filter.clone()));
+            evaluate_all(&inputs, batch)
+        };
         let mut add_rows = |columns: &[ArrayRef], groups: &[usize]| {
             let (args, filter) = columns.split_at(columns.len() - usize::from(self.filter.is_some()));
             accumulator.update_batch(

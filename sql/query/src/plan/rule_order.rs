@@ -26,7 +26,7 @@ use sql_context::settings::Pushdown;
 
 use super::rule_wrapper::{PhysicalRule, Rule, node_rule, plan_rule};
 use super::rules::{
-    coalesce, memoize, pushdown, range_joins, run_aggregates, spills, streaming_windows, widening_casts,
+    coalesce, distinct, memoize, pushdown, range_joins, run_aggregates, spills, streaming_windows, widening_casts,
 };
 use super::runtime::planner_pool::BudgetedRule;
 use super::runtime::query_state::QueryState;
@@ -266,6 +266,7 @@ impl RuleSet {
         let before = [
             // The plan of a subquery may have been through these rules already.
             (joins, node_rule("no_checkpoints", |node| Ok(checkpoints::remove_checkpoint(node)))),
+            (true, node_rule("distinct_aggregates", distinct::divide_aggregation)),
             (true, plan_rule("pushdowns", pushdown::push_into_scans)),
             (true, node_rule("grouping_sets", grouping_sets::hide_input_properties)),
             (joins, plan_rule("walks", streaming_windows::stream_windows)),
@@ -283,6 +284,7 @@ impl RuleSet {
             (joins, node_rule("recursive_distinct", crate::exec::recursive_distinct::compare_keys)),
             (joins && optimizes, node_rule("sorted_ranks", rank::replace_ranking)),
             (optimizes, node_rule("run_aggregates", run_aggregates::aggregate_by_runs)),
+            (true, node_rule("early_sets", distinct::release_sets_early)),
             (true, node_rule("checkpoints", checkpoints::add_checkpoint)),
         ];
         let all = before.into_iter().chain(self.list_corrected_rules().map(|rule| (true, rule))).chain(after);
@@ -317,7 +319,7 @@ mod tests {
 
     #[test]
     fn our_rules_keep_their_order() {
-        let first = "pushdowns grouping_sets";
+        let first = "distinct_aggregates pushdowns grouping_sets";
         let sorts = "separate_top_rows whole_merges large_limits";
         let joins = format!("{sorts} feeds partition_windows gather_cross_joins nested_loop_spills recursive_distinct");
         for (set, expected) in [
@@ -335,7 +337,7 @@ mod tests {
                 .collect();
             names.dedup();
             names.retain(|name| *name != "no_checkpoints");
-            assert_eq!(names.join(" "), format!("{first} {expected} checkpoints"));
+            assert_eq!(names.join(" "), format!("{first} {expected} early_sets checkpoints"));
         }
     }
 

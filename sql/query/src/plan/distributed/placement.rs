@@ -33,6 +33,7 @@ use super::exchange::{CoordinatorExec, Leaders, StageExec};
 use super::size::{ALL_LOCAL, NO_WORK, ScanSizes};
 use super::{Obstacle, Plan};
 use crate::exec::aggregate::VgroupAggregateExec;
+use crate::exec::distinct::ValueRowsExec;
 use crate::exec::partition_window::PartitionWindowExec;
 use crate::exec::rank::RankExec;
 use crate::exec::run_aggregate::RunAggregateExec;
@@ -385,6 +386,7 @@ fn is_table_name(key: &PhysicalExprRef, plan: &Plan) -> bool {
     let Some(input) = inputs.last().filter(|_| !plan.is::<UnionExec>()) else { return false };
     let keeps_columns = only_declares_properties(plan)
         || plan.is::<BatchSizeExec>()
+        || plan.is::<ValueRowsExec>()
         || plan.is::<WalkExec>()
         || plan.is::<RankExec>()
         || plan.is::<PartitionWindowExec>()

@@ -1,6 +1,7 @@
 //! Rules that make plans faster. [`super::rule_order`] says when each runs.
 
 pub(super) mod coalesce;
+pub(super) mod distinct;
 pub(super) mod memoize;
 pub mod pushdown;
 pub(super) mod range_joins;

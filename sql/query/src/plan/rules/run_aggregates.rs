@@ -15,10 +15,11 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, InputOrd
 use model::scan::{Output, ScanRequest};
 
 use super::memoize::is_simple_partial;
+use crate::exec::distinct::sets::collects_sets;
 use crate::exec::group_sort::GroupSortExec;
 use crate::exec::memoized::MemoizedExpr;
 use crate::exec::pass_through::{PassThroughExec, Purpose};
-use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
+use crate::exec::run_aggregate::RunAggregateExec;
 use crate::exec::scan::VgroupScanExec;
 use crate::exec::streaming_window::WalkExec;
 use crate::plan::workarounds::dynamic_filters::find_source;
@@ -47,14 +48,10 @@ fn replace_aggregate(plan: &Plan) -> Option<Plan> {
     if has_properties || keys.is_empty() || !keys.iter().all(|key| comes_in_runs(key, input)) {
         return None;
     }
-    let calls = aggregate.aggr_expr().iter().zip(aggregate.filter_expr()).map(|(function, filter)| {
-        (has_small_state(function) || function.fun().name() == "__series_points").then(|| AggregateCall {
-            function: Arc::clone(function),
-            filter: filter.clone(),
-            input: CallInput::Rows,
-        })
-    });
-    Some(Arc::new(RunAggregateExec::new(Arc::clone(input), keys.into(), calls.collect::<Option<_>>()?, plan.schema())))
+    let is_supported = |function: &Arc<AggregateFunctionExpr>| {
+        has_small_state(function) || collects_sets(function) || function.fun().name() == "__series_points"
+    };
+    aggregate.aggr_expr().iter().all(is_supported).then(|| Arc::new(RunAggregateExec::from_partial(aggregate)) as _)
 }
 
 /// Returns whether the state of a function has a fixed size.

@@ -28,6 +28,7 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use super::{PlanTemplate, bind_expr};
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::barrier::BarrierExec;
+use crate::exec::distinct::{DistinctStatesExec, ValueRowsExec};
 use crate::exec::fused::ShortExec;
 use crate::exec::group_sort::GroupSortExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
@@ -236,6 +237,8 @@ fn is_reusable(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.is::<RankExec>()
         || plan.is::<GroupSortExec>()
         || plan.is::<RunAggregateExec>()
+        || plan.is::<ValueRowsExec>()
+        || plan.is::<DistinctStatesExec>()
         || plan.is::<HashJoinExec>()
         || plan.is::<UnionExec>()
         || plan.is::<BarrierExec>()

@@ -12,6 +12,7 @@ use datafusion::execution::context::SessionState;
 use datafusion::logical_expr::{AggregateUDF, ScalarUDF, WindowUDF};
 
 use crate::exec::checkpoints::windows::{check_aggregate, check_window_function};
+use crate::exec::distinct::sets;
 use crate::exec::encoding::{coding_error, refuse};
 use crate::plan::coerce::totals::exact_numeric_functions;
 use crate::plan::workarounds::per_row::per_row_function;
@@ -34,7 +35,7 @@ impl FunctionTable {
             .chain(planned);
         let aggregates = list_registered(state.aggregate_functions())
             .chain(SessionStateDefaults::default_aggregate_functions())
-            .chain([sql_functions::aggregate::bytea_agg::function()])
+            .chain([sql_functions::aggregate::bytea_agg::function(), sets::function()])
             .chain(
                 ["array_agg", "string_agg"]
                     .into_iter()

@@ -51,6 +51,7 @@ use super::Plan;
 use crate::exec::aggregate::VgroupAggregateExec;
 use crate::exec::asof_join::NearestExec;
 use crate::exec::checkpoints::{add_checkpoint, remove_checkpoint};
+use crate::exec::distinct::{DistinctStatesExec, ValueRowsExec};
 use crate::exec::encoding::{Decoder, Encoder, PlanConverter, Portable, check_field, coding_error, refuse};
 use crate::exec::group_sort::GroupSortExec;
 use crate::exec::local_aggregate::WholeGroupsExec;
@@ -86,12 +87,14 @@ impl OperatorCodec {
 
 /// The operators that can run on another dnode. Each computes a partition from the same partition of its inputs, unless
 /// `placement` has a rule for it.
-const OPERATORS: [OperatorCodec; 17] = [
+const OPERATORS: [OperatorCodec; 19] = [
     OperatorCodec { applies: is_builtin, encode: encode_builtin, decode: decode_builtin },
     OperatorCodec::of::<VgroupScanExec>(),
     OperatorCodec::of::<VgroupAggregateExec>(),
     OperatorCodec::of::<WholeGroupsExec>(),
     OperatorCodec::of::<RunAggregateExec>(),
+    OperatorCodec::of::<ValueRowsExec>(),
+    OperatorCodec::of::<DistinctStatesExec>(),
     OperatorCodec::of::<GroupSortExec>(),
     OperatorCodec::of::<BoundedWindowAggExec>(),
     OperatorCodec::of::<PartitionWindowExec>(),

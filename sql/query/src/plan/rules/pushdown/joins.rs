@@ -30,6 +30,7 @@ use model::ColumnId;
 use model::scan::{Output, ScanRequest};
 
 use super::input::ScanInput;
+use crate::exec::distinct::sets::collects_sets;
 use crate::exec::memoized::{ConstantWindows, memoize};
 use crate::exec::run_aggregate::{AggregateCall, CallInput, RunAggregateExec};
 use crate::plan::rules::run_aggregates::has_small_state;
@@ -45,7 +46,7 @@ const IGNORING_NULLS: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 /// Returns a replacement for a partial aggregation, with another one directly above the series.
 pub(super) fn aggregate_early(aggregate: &AggregateExec) -> Option<Plan> {
     let (mut early, origins) = EarlyAggregate::trace(aggregate.input())?;
-    if Arc::ptr_eq(early.series, aggregate.input()) && !aggregate.aggr_expr().iter().any(|call| call.is_distinct()) {
+    if Arc::ptr_eq(early.series, aggregate.input()) && !aggregate.aggr_expr().iter().any(|call| collects_sets(call)) {
         return None;
     }
     let keys = aggregate.group_expr().input_exprs();
@@ -223,7 +224,7 @@ impl<'a> EarlyAggregate<'a> {
     ) -> Option<CallInput> {
         let name = function.fun().name();
         let args = function.expressions();
-        let ignores_repeats = matches!((name, function.is_distinct()), ("min" | "max", _) | ("count", true));
+        let ignores_repeats = matches!(name, "min" | "max") || collects_sets(function);
         if ignores_repeats && self.add_keys(args.iter().chain(filter), origins).is_some() {
             return Some(CallInput::Rows);
         }
