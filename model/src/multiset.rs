@@ -1,4 +1,4 @@
-//! A multiset that is filled in sorted batches. It holds locked ids and the hashes of keys.
+//! A multiset that is filled in sorted batches. It holds the hashes of keys.
 
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
@@ -58,16 +58,6 @@ impl<T: Copy + Ord + Hash> Multiset<T> {
         let hashed = self.counts.get(&item).copied().unwrap_or(0);
         hashed as usize + self.large_batches.iter().map(count_in).sum::<usize>()
     }
-
-    /// Returns whether the set has any item of a sorted slice.
-    #[must_use]
-    pub fn contains_any(&self, items: &[T]) -> bool {
-        let is_hashed = match self.counts.len() < items.len() {
-            true => self.counts.keys().any(|item| items.binary_search(item).is_ok()),
-            false => items.iter().any(|item| self.counts.contains_key(item)),
-        };
-        is_hashed || self.large_batches.iter().any(|batch| overlap(batch, items))
-    }
 }
 
 /// Returns whether two sorted slices have an item in common.
@@ -88,10 +78,8 @@ mod tests {
         let mut set = Multiset::default();
         [&small, &large, &small].into_iter().for_each(|batch| set.insert(batch));
         assert_eq!([-2, -1, 3, 4].map(|item| set.count(item)), [0, 2, 6, 2]);
-        assert!(set.contains_any(&[-5, 4]));
         set.remove(&large);
         set.remove(&small);
         assert_eq!([-1, 3, 4].map(|item| set.count(item)), [1, 2, 0]);
-        assert!(set.contains_any(&large) && !set.contains_any(&[-5, 4]));
     }
 }

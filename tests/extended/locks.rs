@@ -191,6 +191,31 @@ async fn the_proxy_ends_a_session_whose_advisory_locks_are_lost() {
     assert_eq!(sqlstate(&locking, "SELECT 1").await, "08006");
 }
 
+/// Returns the server's CPU time for each of 300 or more runs of `update`, which the clients share.
+async fn measure_update(server: &Server, clients: &[Client], update: &str) -> std::time::Duration {
+    let rounds = 300_usize.div_ceil(clients.len());
+    let before = server.cpu_time();
+    join_all(clients.iter().map(async |client| {
+        for _ in 0..rounds {
+            run(client, update).await;
+        }
+    }))
+    .await;
+    (server.cpu_time() - before) / (rounds * clients.len()) as u32
+}
+
+#[tokio::test]
+async fn an_update_of_a_hot_row_costs_about_the_same_with_many_waiters() {
+    let (server, observer) = tests::start_connected().await;
+    run(&observer, SCHEMA).await;
+    let clients = join_all((0..300).map(|_| server.connect("postgres"))).await;
+    let update = "UPDATE parent SET n = n + 1 WHERE id = 1";
+    let few = measure_update(&server, &clients[..6], update).await;
+    let many = measure_update(&server, &clients, update).await;
+    assert!(many < 4 * few, "{few:?} with few clients, and {many:?} with many");
+    assert_eq!(column(&observer, "SELECT n FROM parent WHERE id = 1").await, ["600"]);
+}
+
 #[tokio::test]
 async fn an_alert_names_the_holder_of_a_lock() {
     let server = Server::start_temporary(&Options::default()).await;

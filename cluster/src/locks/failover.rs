@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use model::DnodeId;
-use model::lock::Lock;
 use parking_lot::Mutex;
 
-use super::RENEWAL_INTERVAL;
+use super::{RENEWAL_INTERVAL, WATCH_INTERVAL};
 use crate::context::DnodeContext;
 use crate::peers::locks::{LockHandover, LockOwner};
 use crate::peers::{Request, Response};
@@ -19,8 +19,6 @@ use crate::vgroup::lock_table::LockTable;
 
 /// The time that a new leader waits for the locks of its predecessor, which may hang.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(250);
-/// The interval at which a waiting request looks for crashed owners.
-const CHECK_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Asks other dnodes about locks and their holders.
 pub(crate) struct LockFailover {
@@ -56,16 +54,21 @@ impl LockFailover {
         }
     }
 
-    /// Keeps ending the leases of owners that stand between `waiter` and `lock`, and whose process is gone. A mistake
-    /// is safe, because a write without its lease is refused.
-    pub(super) async fn expire_crashed_blockers(&self, table: &LockTable, waiter: LockOwner, lock: &Lock) -> ! {
+    /// Keeps ending the leases of owners whose process is gone. A mistake is safe, because a write without its lease is
+    /// refused.
+    pub(super) async fn expire_crashed_owners(&self, table: &LockTable) -> ! {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            for blocker in table.find_silent_blockers(waiter, lock, 2 * RENEWAL_INTERVAL) {
-                if self.has_crashed(blocker.session.0).await {
-                    table.expire(blocker);
-                }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            let silent = table.find_silent_owners(2 * RENEWAL_INTERVAL);
+            let mut checks = Vec::new();
+            for owners in silent.chunk_by(is_same_process) {
+                checks.push(async move {
+                    if self.has_crashed(owners[0].session.0).await {
+                        owners.iter().for_each(|owner| table.expire(*owner));
+                    }
+                });
             }
+            join_all(checks).await;
         }
     }
 
@@ -80,4 +83,8 @@ impl LockFailover {
             Err(unreachable) => !unreachable.sent,
         }
     }
+}
+
+fn is_same_process(left: &LockOwner, right: &LockOwner) -> bool {
+    left.session.0 == right.session.0
 }

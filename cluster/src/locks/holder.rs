@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::shards::{divide_lock, join_parts};
-use super::{LockService, RENEWAL_INTERVAL};
+use super::{LockService, POLL_TIMEOUT, RENEWAL_INTERVAL};
 use crate::peers::locks::{LockAction, LockOutcome, LockOwner, LockReply, LockRequest};
 use crate::routing::find_database;
 use crate::vgroup::replica::locks_lost;
@@ -78,7 +78,15 @@ struct Lease {
     clock: u64,
     /// Releases that the leader has not confirmed. Every request repeats them.
     released: Vec<Range<u64>>,
+    /// The start of an unanswered request for a lock. While that waits, it replaces the renewals.
+    requested_at: Option<Instant>,
     is_lost: bool,
+}
+
+impl Lease {
+    fn needs_renewal(&self) -> bool {
+        self.requested_at.is_none_or(|start| start.elapsed() > POLL_TIMEOUT)
+    }
 }
 
 /// Withdraws a request that is cancelled or fails, because the leader may have queued or granted it.
@@ -208,6 +216,7 @@ impl LockClient {
             };
             yields &= self.service.context.catalog().dnodes.len() > 1;
             let action = LockAction::Acquire { number, lock: lock.clone(), policy: remaining_policy, yields };
+            self.state.lock().leases.entry(vgroup).and_modify(|lease| lease.requested_at = Some(Instant::now()));
             let Some(reply) = self.call(vgroup, action).await? else {
                 // The lease has ended, as after a failover. Other owners may still have locks to reclaim.
                 yields = true;
@@ -325,6 +334,7 @@ impl LockClient {
             && let Some(lease) = self.state.lock().valid_lease(vgroup, reply.lease)
         {
             lease.clock = lease.clock.max(reply.clock);
+            lease.requested_at = None;
             lease.released.retain(|numbers| !sent.released.contains(numbers));
             return Ok(Some(reply));
         }
@@ -338,7 +348,7 @@ impl LockClient {
             if self.service.context.check_running().is_err() {
                 return;
             }
-            if let Err(error) = self.renew_all().await {
+            if let Err(error) = self.renew(Lease::needs_renewal).await {
                 tracing::debug!(%error, "could not renew locks");
             }
         }
@@ -347,7 +357,12 @@ impl LockClient {
     }
 
     async fn renew_all(&self) -> Result<()> {
-        let vgroups: Vec<VgroupId> = self.state.lock().leases.keys().copied().collect();
+        self.renew(|_| true).await
+    }
+
+    async fn renew(&self, is_due: fn(&Lease) -> bool) -> Result<()> {
+        let vgroups: Vec<VgroupId> =
+            self.state.lock().leases.iter().filter(|(_, lease)| is_due(lease)).map(|(vgroup, _)| *vgroup).collect();
         for renewed in join_all(vgroups.into_iter().map(|vgroup| self.call(vgroup, LockAction::Renew))).await {
             renewed?;
         }

@@ -18,15 +18,17 @@ use crate::peers::{Request, Response};
 use crate::raft::group::ProposeError;
 use crate::routing::Router;
 use crate::vgroup::Replica;
-use crate::vgroup::lock_table::LockTable;
+use crate::vgroup::lock_table::{Admission, LockTable};
 use crate::vgroup::replica::ReplicaError;
 use crate::vnodes::VnodeManager;
-use crate::world::run_blocking;
+use crate::world::{run_blocking, spawn_critical};
 
 /// The interval at which an owner renews its leases, and so notices that they are lost.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
-/// The longest wait of one request. After it, the leader looks for a deadlock and the owner asks again.
+/// The longest wait of one request. After it, the owner asks again, which renews its lease.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a leader with waiting requests confirms its leadership, and looks for crashed owners.
+const WATCH_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Sends and serves lock requests.
 pub(crate) struct LockService {
@@ -52,7 +54,7 @@ impl LockService {
     }
 
     /// Makes the new leader of a vgroup fetch its locks now, while the previous one is still running.
-    pub(crate) async fn prompt_handover(&self, vgroup: VgroupId) -> Result<()> {
+    pub(crate) async fn prompt_handover(self: &Arc<Self>, vgroup: VgroupId) -> Result<()> {
         let (writer, number) = self.context.next_write_id();
         let owner = LockOwner { session: (writer as u64, 0), number, scope: LockScope::Session };
         let request =
@@ -61,7 +63,7 @@ impl LockService {
     }
 
     /// Sends a request to the leader of a vgroup. Returns `None` if the lease or the vgroup has ended.
-    async fn send(&self, vgroup: VgroupId, request: &LockRequest) -> Result<Option<LockReply>> {
+    async fn send(self: &Arc<Self>, vgroup: VgroupId, request: &LockRequest) -> Result<Option<LockReply>> {
         let serve_locally = || async {
             match self.serve(vgroup, request).await {
                 Ok(reply) => Some(Ok(Response::Lock(reply))),
@@ -80,7 +82,7 @@ impl LockService {
 
     /// Serves a request if this dnode leads the vgroup. Returns `None` if the lease has ended.
     pub(crate) async fn serve(
-        &self,
+        self: &Arc<Self>,
         vgroup: VgroupId,
         request: &LockRequest,
     ) -> Result<Option<LockReply>, ReplicaError> {
@@ -103,30 +105,26 @@ impl LockService {
             };
         }
         // The leadership may have ended during the wait, and the clock may then include writes under other locks.
-        Ok(replica.current_locks().is_some_and(|current| Arc::ptr_eq(&current, &table)).then_some(reply))
+        Ok(is_current(&replica, &table).then_some(reply))
     }
 
     async fn execute(
-        &self,
-        table: &LockTable,
+        self: &Arc<Self>,
+        table: &Arc<LockTable>,
         replica: &Replica,
         request: &LockRequest,
     ) -> Result<Option<LockReply>, ReplicaError> {
         let owner = request.owner;
         let new_lease = || LeaseId(self.context.world.randomness.id());
         let Some(lease) = table.renew(request, new_lease) else { return Ok(None) };
-        let granter = LockGranter { table, replica, owner };
+        let granter = LockGranter { service: self, table, replica, owner };
         let outcome = match &request.action {
             LockAction::Renew => LockOutcome::Granted { chosen: None, is_stale: false },
             LockAction::Acquire { number, lock, policy, yields } => {
                 if *yields && table.reclaim_deadline() > Instant::now() {
                     tokio::time::sleep_until(table.reclaim_deadline()).await;
                 }
-                tokio::select! {
-                    biased;
-                    outcome = granter.acquire(*number, lock, *policy) => outcome?,
-                    never = self.failover.expire_crashed_blockers(table, owner, lock) => never,
-                }
+                granter.acquire(*number, lock, *policy).await?
             }
             LockAction::Reclaim(locks) => granter.reclaim(locks).await?,
             LockAction::Close => {
@@ -137,6 +135,33 @@ impl LockService {
         let clock = replica.shard.vnode()?.clock();
         Ok(table.has_lease(owner, lease).then_some(LockReply { lease, clock, catalog_index: 0, outcome }))
     }
+
+    /// Does once for all waiting requests of a vgroup what each would otherwise have to poll for. Ends with the last.
+    async fn watch_waiters(self: Arc<Self>, vgroup: VgroupId, table: Arc<LockTable>) {
+        let watch_leadership = async {
+            while self.context.check_running().is_ok() && table.continue_watch() {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+                let is_leading = match self.vnodes.replica(vgroup) {
+                    Some(replica) => replica.read_barrier().await.is_ok() && is_current(&replica, &table),
+                    None => false,
+                };
+                // The owners must find the next leader in time to reclaim their locks.
+                if !is_leading {
+                    table.interrupt_waits();
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = watch_leadership => {}
+            never = self.failover.expire_crashed_owners(&table) => never,
+        }
+    }
+}
+
+/// Returns whether a replica still grants the locks of `table`.
+fn is_current(replica: &Replica, table: &Arc<LockTable>) -> bool {
+    replica.current_locks().is_some_and(|current| Arc::ptr_eq(&current, table))
 }
 
 /// Returns whether an action takes a table lock, after which the owner relies on the table's definition.
@@ -151,7 +176,8 @@ fn locks_table(action: &LockAction) -> bool {
 
 /// Grants locks to one owner, and compares locked rows with the vnode.
 struct LockGranter<'a> {
-    table: &'a LockTable,
+    service: &'a Arc<LockService>,
+    table: &'a Arc<LockTable>,
     /// The leader's replica.
     replica: &'a Replica,
     owner: LockOwner,
@@ -164,17 +190,26 @@ impl LockGranter<'_> {
             WaitPolicy::Wait(limit) => Some(limit.map_or(POLL_TIMEOUT, |limit| limit.min(POLL_TIMEOUT))),
             WaitPolicy::NoWait => None,
         };
-        // A cycle can only begin with a wait, so the request is checked as soon as it has joined the queue.
-        if !self.table.acquire(self.owner, number, lock, limit.and(Some(Duration::ZERO))).await {
-            if limit.is_some() && self.table.break_deadlock(self.owner) {
-                return Ok(LockOutcome::Deadlock);
-            }
-            if !self.table.acquire(self.owner, number, lock, limit).await {
-                return Ok(LockOutcome::Busy);
+        match self.table.request(self.owner, number, lock, limit.is_some()) {
+            Admission::Granted => {}
+            Admission::Refused => return Ok(LockOutcome::Busy),
+            Admission::Deadlock => return Ok(LockOutcome::Deadlock),
+            Admission::Queued(place) => {
+                self.ensure_watch();
+                if !self.table.wait(place, limit.unwrap_or_default()).await {
+                    return Ok(LockOutcome::Busy);
+                }
             }
         }
         let is_stale = !self.find_changed_rows(lock).await?.is_empty();
         Ok(LockOutcome::Granted { chosen: None, is_stale })
+    }
+
+    fn ensure_watch(&self) {
+        if self.table.begin_watch() {
+            let watch = Arc::clone(self.service).watch_waiters(self.replica.id(), Arc::clone(self.table));
+            spawn_critical("lock watch", watch);
+        }
     }
 
     /// Locks the first `count` rows of `lock` that are neither locked nor changed.

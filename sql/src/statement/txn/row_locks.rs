@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use model::Suid;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 /// The most keys of one write that are remembered individually, so that concurrent UPDATEs and DELETEs can detect stale
 /// reads. A write of more keys counts as having changed the whole table.
@@ -26,14 +26,7 @@ const READS_MAX: usize = 4;
 pub(crate) type LockScope<K> = Option<Arc<Vec<K>>>;
 
 /// A lock table for the rows or keys of relations. `K` identifies a row or key within a relation.
-pub(crate) struct LockTable<K>(Arc<SharedLockState<K>>);
-
-/// The state behind a [`LockTable`], shared with its guards so that they can unregister themselves on drop and wake
-/// waiting statements.
-struct SharedLockState<K> {
-    state: Mutex<LockState<K>>,
-    released: Notify,
-}
+pub(crate) struct LockTable<K>(Arc<Mutex<LockState<K>>>);
 
 /// The locks that are held, and the recently written keys. An UPDATE or DELETE checks the latter to see whether its
 /// rows have changed since it read them.
@@ -41,7 +34,8 @@ struct LockState<K> {
     /// A logical clock that advances whenever a lock is released.
     clock: u64,
     next: u64,
-    held: BTreeMap<u64, (Suid, LockScope<K>)>,
+    /// The locks that are held or awaited, oldest first. Dropping the sender wakes the requests that wait for one.
+    requests: BTreeMap<u64, (Suid, LockScope<K>, watch::Sender<()>)>,
     /// Counts the UPDATEs and DELETEs that are reading their rows, by the logical time at which they started. Written
     /// keys are remembered only while this is not empty.
     readers: BTreeMap<u64, usize>,
@@ -52,16 +46,17 @@ struct LockState<K> {
 
 /// A lock on some keys of a relation. No other statement of this process writes them until it is dropped.
 pub(crate) struct LockGuard<K: Copy + Ord + Hash> {
-    shared: Arc<SharedLockState<K>>,
+    shared: Arc<Mutex<LockState<K>>>,
     id: u64,
     suid: Suid,
     keys: LockScope<K>,
+    is_granted: bool,
 }
 
 /// Registers an UPDATE or DELETE that is reading its target rows. It holds the logical time at which the read started,
 /// so that later writes to those rows can be detected.
 struct ReadGuard<K: Copy + Ord + Hash> {
-    shared: Arc<SharedLockState<K>>,
+    shared: Arc<Mutex<LockState<K>>>,
     started_at: u64,
 }
 
@@ -80,27 +75,26 @@ impl<K> Default for LockTable<K> {
         let state = LockState {
             clock: 0,
             next: 0,
-            held: BTreeMap::new(),
+            requests: BTreeMap::new(),
             readers: BTreeMap::new(),
             written: HashMap::new(),
             tables: HashMap::new(),
             history_cleared_at: 0,
         };
-        Self(Arc::new(SharedLockState { state: Mutex::new(state), released: Notify::new() }))
+        Self(Arc::new(Mutex::new(state)))
     }
 }
 
 impl<K: Copy + Ord + Hash> LockTable<K> {
-    /// Waits until no other statement holds any of `keys`, and locks them.
+    /// Waits until no earlier statement holds or awaits any of `keys`, and locks them.
     pub(crate) async fn lock(&self, suid: Suid, keys: LockScope<K>) -> LockGuard<K> {
-        loop {
-            let mut released = std::pin::pin!(self.0.released.notified());
-            released.as_mut().enable();
-            if let Some(number) = self.0.state.lock().try_acquire(suid, &keys) {
-                return LockGuard { shared: Arc::clone(&self.0), id: number, suid, keys };
-            }
-            released.await;
+        let id = self.0.lock().enqueue(suid, keys.clone());
+        let mut guard = LockGuard { shared: Arc::clone(&self.0), id, suid, keys, is_granted: false };
+        while let Some(mut predecessor) = guard.find_predecessor() {
+            predecessor.changed().await.ok();
         }
+        guard.is_granted = true;
+        guard
     }
 
     /// Creates the locking state for a statement that reads rows of a relation and then writes them.
@@ -109,7 +103,7 @@ impl<K: Copy + Ord + Hash> LockTable<K> {
     }
 
     fn register_reader(&self) -> ReadGuard<K> {
-        let mut state = self.0.state.lock();
+        let mut state = self.0.lock();
         let began = state.clock;
         *state.readers.entry(began).or_default() += 1;
         ReadGuard { shared: Arc::clone(&self.0), started_at: began }
@@ -140,19 +134,16 @@ impl<K: Copy + Ord + Hash> OptimisticLock<'_, K> {
 }
 
 impl<K: Copy + Ord + Hash> LockState<K> {
-    fn try_acquire(&mut self, suid: Suid, keys: &LockScope<K>) -> Option<u64> {
-        if self.held.values().any(|(table, held)| *table == suid && overlaps(held, keys)) {
-            return None;
-        }
+    fn enqueue(&mut self, suid: Suid, keys: LockScope<K>) -> u64 {
         self.next += 1;
-        self.held.insert(self.next, (suid, keys.clone()));
-        Some(self.next)
+        self.requests.insert(self.next, (suid, keys, watch::Sender::new(())));
+        self.next
     }
 
-    /// Releases the lock with the id `number`. Records its keys as written, so that concurrent statements that have
-    /// read those rows know to retry.
-    fn release(&mut self, number: u64) {
-        let Some((suid, keys)) = self.held.remove(&number) else { return };
+    /// Ends the request with the id `number`. If it `was_granted`, records its keys as written, so that concurrent
+    /// statements that have read those rows know to retry.
+    fn release(&mut self, number: u64, was_granted: bool) {
+        let Some((suid, keys, _)) = self.requests.remove(&number).filter(|_| was_granted) else { return };
         self.clock += 1;
         if self.readers.is_empty() {
             self.written.clear();
@@ -179,6 +170,16 @@ fn overlaps<K: Ord>(first: &LockScope<K>, other: &LockScope<K>) -> bool {
 }
 
 impl<K: Copy + Ord + Hash> LockGuard<K> {
+    /// Subscribes to the end of the last earlier request that conflicts with this one. A queue for one row thus forms a
+    /// chain, in which each release wakes one statement.
+    fn find_predecessor(&self) -> Option<watch::Receiver<()>> {
+        let state = self.shared.lock();
+        let mut earlier = state.requests.range(..self.id).map(|(_, request)| request);
+        earlier
+            .rfind(|(suid, keys, _)| *suid == self.suid && overlaps(keys, &self.keys))
+            .map(|(.., end)| end.subscribe())
+    }
+
     fn contains(&self, key: &K) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.binary_search(key).is_ok())
     }
@@ -186,8 +187,7 @@ impl<K: Copy + Ord + Hash> LockGuard<K> {
 
 impl<K: Copy + Ord + Hash> Drop for LockGuard<K> {
     fn drop(&mut self) {
-        self.shared.state.lock().release(self.id);
-        self.shared.released.notify_waiters();
+        self.shared.lock().release(self.id, self.is_granted);
     }
 }
 
@@ -195,7 +195,7 @@ impl<K: Copy + Ord + Hash> ReadGuard<K> {
     /// Returns whether the read is still valid, because no other statement has written one of the locked keys since it
     /// started.
     fn is_valid(&self, claim: &LockGuard<K>) -> bool {
-        let state = self.shared.state.lock();
+        let state = self.shared.lock();
         let newer = |at: &u64| *at > self.started_at;
         let written = match claim.keys.as_ref().filter(|keys| keys.len() <= state.written.len()) {
             Some(few) => few.iter().any(|key| state.written.get(&(claim.suid, *key)).is_some_and(newer)),
@@ -209,7 +209,7 @@ impl<K: Copy + Ord + Hash> ReadGuard<K> {
 
 impl<K: Copy + Ord + Hash> Drop for ReadGuard<K> {
     fn drop(&mut self) {
-        let mut state = self.shared.state.lock();
+        let mut state = self.shared.lock();
         if let Some(count) = state.readers.get_mut(&self.started_at) {
             *count -= 1;
             if *count == 0 {
@@ -282,6 +282,6 @@ mod tests {
         assert!(!reader.is_valid(&claim(4, 0..1).await), "too much was written to tell");
         drop(reader);
         drop(claim(1, 0..9).await);
-        assert!(claims.0.state.lock().written.is_empty());
+        assert!(claims.0.lock().written.is_empty());
     }
 }
