@@ -151,10 +151,13 @@ async fn catalogs_do_not_wait_for_vgroups_without_a_leader() {
 
 #[tokio::test]
 async fn silent_clients_do_not_block_logins() {
-    let server = Server::start_temporary(&Options::default()).await;
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = crate::resource_exhaustion::limit_open_files(Options::default(), folder.path(), 2048);
+    let server = Server::start_temporary(&options).await;
     let address = ("127.0.0.1", server.port);
-    // Open twice as many connections as the pre-authentication pool holds.
-    let mut silent: Vec<TcpStream> = (0..512).map(|_| TcpStream::connect(address).expect("it listens")).collect();
+    // Each kind of connection is twice as many as the pre-authentication pool holds.
+    let mut silent: Vec<TcpStream> = (0..256).map(|_| TcpStream::connect(address).expect("it listens")).collect();
+    let _stalled: Vec<_> = (0..256).map(|_| RawClient::begin_login(server.port, "nobody", "postgres")).collect();
     let began = Instant::now();
     let client = server.connect("postgres").await;
     assert_eq!(column(&client, "SELECT 1").await, ["1"]);
@@ -164,4 +167,5 @@ async fn silent_clients_do_not_block_logins() {
     silent[0].set_read_timeout(Some(Duration::from_secs(10))).expect("a time can be set");
     silent[0].read_to_end(&mut told).expect("it ends");
     assert!(String::from_utf8_lossy(&told).contains("C53300"), "{told:?}");
+    server.wait_for_log("too many are waiting to log in").await;
 }

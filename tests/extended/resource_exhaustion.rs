@@ -250,7 +250,7 @@ async fn open_file_limit_is_raised_at_startup() {
 }
 
 /// Makes a server run with a limit of open files, through a script in `folder`.
-fn limit_open_files(options: Options, folder: &Path, limit: u32) -> Options {
+pub(crate) fn limit_open_files(options: Options, folder: &Path, limit: u32) -> Options {
     let script = folder.join(format!("limit-{limit}"));
     let text = format!("#!/bin/sh\nulimit -n {limit}\nexec '{}' \"$@\"\n", tests::binary().display());
     std::fs::write(&script, text).unwrap();

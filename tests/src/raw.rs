@@ -102,13 +102,24 @@ impl RawClient {
     /// If the server refuses the connection.
     #[must_use]
     pub fn connect_as(port: u16, user: &str, database: &str) -> Self {
+        let mut raw = Self::begin_login(port, user, database);
+        raw.read_until_ready();
+        raw
+    }
+
+    /// Connects and sends the startup packet, without waiting for a response.
+    ///
+    /// # Panics
+    ///
+    /// If the server does not listen.
+    #[must_use]
+    pub fn begin_login(port: u16, user: &str, database: &str) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
         stream.set_read_timeout(Some(wait_timeout())).expect("a time can be set");
         let mut raw = Self { stream };
         let parameters = ["user", user, "database", database].map(encode_cstring).concat();
         let body = [&196_608_u32.to_be_bytes()[..], &parameters, &[0]].concat();
         raw.send(&[&(body.len() as u32 + 4).to_be_bytes()[..], &body].concat());
-        raw.read_until_ready();
         raw
     }
 
@@ -174,7 +185,12 @@ impl RawClient {
         self.read_message().and_then(|(kind, body)| format_response(kind, &body))
     }
 
-    fn read_message(&mut self) -> Option<(u8, Vec<u8>)> {
+    /// Returns the type and body of the next message, or `None` at the end of the connection.
+    ///
+    /// # Panics
+    ///
+    /// If no message arrives in time.
+    pub fn read_message(&mut self) -> Option<(u8, Vec<u8>)> {
         let mut head = [0; 5];
         match self.stream.read_exact(&mut head) {
             Ok(()) => {}

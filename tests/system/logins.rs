@@ -71,6 +71,19 @@ async fn wrong_passwords_are_delayed_and_logged() {
 }
 
 #[tokio::test]
+async fn a_pool_may_be_busy_while_all_its_connections_log_in() {
+    let (server, root) = start_connected().await;
+    root.batch_execute("CREATE USER ann PASSWORD 'right'").await.expect("created");
+    let pool: Vec<_> = (0..400).map(|_| RawClient::begin_login(server.port, "ann", "postgres")).collect();
+    tokio::time::sleep(Duration::from_millis(800)).await;
+    for mut client in pool {
+        assert_eq!(client.read_message().map(|(kind, _)| kind), Some(b'R'));
+        client.send(&tests::raw::message(b'p', b"SCRAM-SHA-256\0\0\0\0\x0en,,n=,r=random"));
+        assert_eq!(client.read_message().map(|(kind, _)| kind), Some(b'R'), "the exchange must go on");
+    }
+}
+
+#[tokio::test]
 async fn a_name_cannot_forge_lines_in_the_log() {
     let server = Server::start_temporary(&Options::default().set("log=info")).await;
     let proxy = Server::start_proxy(&["--primary", &format!("127.0.0.1:{}", server.port)]).await;

@@ -1,8 +1,8 @@
 //! The pre-authentication pool, which limits the connections that have not logged in yet.
 //!
-//! A client that connects and sends nothing uses a slot and a file descriptor that others need. So the slots are few,
-//! and when all are taken, the connection that has waited longest for its client is evicted. If none is waiting for its
-//! client, the next connection waits to be accepted. Start reading at [`PreAuthPool::acquire`].
+//! A client that connects and sends nothing uses a slot and a file descriptor that others need. So when all slots are
+//! taken, the next connection waits to be accepted, until a slot is free or a client has been silent for too long and
+//! is evicted. Start reading at [`PreAuthPool::acquire`].
 //!
 //! The HTTP port limits its connections and its requests with two more of these pools.
 
@@ -21,16 +21,26 @@ use tokio::time::Instant;
 use super::guard::WireError;
 
 /// The maximum number of connections that may be logging in at the same time. A low open file limit reduces it.
-const SLOTS_MAX: usize = 256;
-/// The time that a client must be silent during login before its connection may be closed to make room for a new one.
-/// The delay protects a client whose data has arrived, but has not been read yet by a busy server.
+const SLOTS_MAX: usize = 1024;
+/// The least time that a client must be silent before its connection may be closed to make room for a new one. The
+/// delay protects a client whose data has arrived, but has not been read yet by a busy server.
 const EVICTION_GRACE: Duration = Duration::from_millis(250);
+/// That time for each slot, if a client has sent nothing yet. One process may be opening all those connections.
+const CONNECT_GRACE_PER_SLOT: Duration = Duration::from_millis(1);
+/// That time for each slot, once a login has begun. One process may be hashing the passwords of all those connections.
+const LOGIN_GRACE_PER_SLOT: Duration = Duration::from_millis(5);
+/// The least time between two warnings about evicted logins.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The advice for running out of file descriptors.
 const FILE_LIMIT_HINT: &str = "raise the open file limit (ulimit -n, LimitNOFILE) and restart the server";
 
 /// A bounded pool of slots for connections that have not logged in yet.
 pub(crate) struct PreAuthPool {
     slots: usize,
+    /// The silence after which a connection may be evicted, before its first input.
+    connect_grace: Duration,
+    /// The same, after its first input.
+    login_grace: Duration,
     /// The highest file descriptor number that a logged-in client's socket may have. Higher ones are kept free for
     /// logins in progress, vnodes and HTTP.
     last_session_fd: u64,
@@ -45,9 +55,12 @@ pub(crate) struct PreAuthPool {
 struct PoolState {
     taken: usize,
     wait_count: u64,
-    /// The unauthenticated connections that are waiting for client input, with the start of each wait, oldest first.
-    /// When the pool is full, the oldest is closed to make room.
-    evictable: BTreeMap<u64, (Instant, Arc<PreAuthSlot>)>,
+    /// The unauthenticated connections that are waiting for client input, by the end of their grace and the number of
+    /// their wait. When the pool is full, the first is closed to make room.
+    evictable: BTreeMap<(Instant, u64), Arc<PreAuthSlot>>,
+    /// The number of evictions since the last warning.
+    evictions: u64,
+    last_warning: Option<Instant>,
 }
 
 /// One connection's place among the limited number that may be logging in. It also signals when the connection must
@@ -57,6 +70,7 @@ struct PreAuthSlot {
     /// Whether the connection was evicted, and its slot given to another.
     evicted: AtomicBool,
     eviction: Notify,
+    has_received_input: AtomicBool,
 }
 
 /// A connection that has not logged in yet. Dropping it releases its slot.
@@ -72,7 +86,7 @@ pub(crate) struct PendingConnection {
 /// may be closed to make room for a new one.
 struct EvictableGuard<'a> {
     connection: &'a PendingConnection,
-    number: u64,
+    key: (Instant, u64),
 }
 
 impl PreAuthPool {
@@ -82,6 +96,8 @@ impl PreAuthPool {
         let last_file = (files_max - files_max / 32).saturating_sub(places as u64);
         Arc::new(Self {
             slots: places,
+            connect_grace: EVICTION_GRACE.max(CONNECT_GRACE_PER_SLOT * places as u32),
+            login_grace: EVICTION_GRACE.max(LOGIN_GRACE_PER_SLOT * places as u32),
             last_session_fd: last_file,
             files_max,
             state: Mutex::default(),
@@ -93,6 +109,8 @@ impl PreAuthPool {
     pub(crate) fn with_slots(slots: usize) -> Arc<Self> {
         Arc::new(Self {
             slots,
+            connect_grace: EVICTION_GRACE,
+            login_grace: EVICTION_GRACE,
             last_session_fd: u64::MAX,
             files_max: u64::MAX,
             state: Mutex::default(),
@@ -125,6 +143,7 @@ impl PreAuthPool {
         let has_reserved_fd = self.is_reserved_fd(connection);
         let mut pending = self.acquire_slot().await;
         pending.has_reserved_fd = has_reserved_fd;
+        self.state.lock().report_evictions();
         pending
     }
 
@@ -144,8 +163,8 @@ impl PreAuthPool {
 }
 
 impl PoolState {
-    /// Takes a login slot for a new connection. If all `places` are taken, it evicts the connection that has been idle
-    /// the longest. If none can be evicted yet, returns `Err` with the time at which to retry.
+    /// Takes a login slot for a new connection. If all `places` are taken, it evicts the connection whose grace ended
+    /// first. If none can be evicted yet, returns `Err` with the time at which to retry.
     fn admit(&mut self, places: usize) -> std::result::Result<Arc<PreAuthSlot>, Instant> {
         let now = Instant::now();
         if self.taken < places {
@@ -153,14 +172,24 @@ impl PoolState {
             return Ok(Arc::default());
         }
         match self.evictable.first_entry() {
-            Some(oldest) if now >= oldest.get().0 + EVICTION_GRACE => {
-                let (_, place) = oldest.remove();
+            Some(first) if now >= first.key().0 => {
+                let place = first.remove();
                 place.evicted.store(true, Ordering::Release);
                 place.eviction.notify_one();
+                self.evictions += 1;
                 Ok(Arc::default())
             }
-            Some(oldest) => Err(oldest.get().0 + EVICTION_GRACE),
+            // A wait that begins later may have a shorter grace.
+            Some(first) => Err(first.key().0.min(now + EVICTION_GRACE)),
             None => Err(now + EVICTION_GRACE),
+        }
+    }
+
+    fn report_evictions(&mut self) {
+        if self.evictions > 0 && self.last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+            let count = std::mem::take(&mut self.evictions);
+            tracing::warn!(count, "closed silent connections, because too many are waiting to log in");
+            self.last_warning = Some(Instant::now());
         }
     }
 }
@@ -172,21 +201,26 @@ impl PendingConnection {
         let _silence = self.mark_evictable();
         tokio::select! {
             biased;
-            input = input => Ok(input),
+            input = input => {
+                self.slot.has_received_input.store(true, Ordering::Relaxed);
+                Ok(input)
+            }
             () = self.slot.eviction.notified() => Err(WireError::Fatal(
                 error!(TooManyConnections, "too many connections are waiting to log in")
-                    .with_hint("This connection was closed because it was idle the longest. Reconnect and log in \
+                    .with_hint("This connection was closed because it was idle for too long. Reconnect and log in \
                         immediately."),
             )),
         }
     }
 
     fn mark_evictable(&self) -> EvictableGuard<'_> {
+        let has_received_input = self.slot.has_received_input.load(Ordering::Relaxed);
+        let grace = if has_received_input { self.pool.login_grace } else { self.pool.connect_grace };
         let mut inside = self.pool.state.lock();
-        let number = inside.wait_count;
+        let key = (Instant::now() + grace, inside.wait_count);
         inside.wait_count += 1;
-        inside.evictable.insert(number, (Instant::now(), Arc::clone(&self.slot)));
-        EvictableGuard { connection: self, number }
+        inside.evictable.insert(key, Arc::clone(&self.slot));
+        EvictableGuard { connection: self, key }
     }
 
     /// Fails if the process has too few file descriptors left for this connection to become a session.
@@ -201,7 +235,7 @@ impl PendingConnection {
 
 impl Drop for EvictableGuard<'_> {
     fn drop(&mut self) {
-        self.connection.pool.state.lock().evictable.remove(&self.number);
+        self.connection.pool.state.lock().evictable.remove(&self.key);
     }
 }
 
