@@ -232,16 +232,24 @@ async fn preparations_do_not_keep_a_statement_from_stopping() {
 #[tokio::test]
 async fn vanished_clients_lose_their_locks_and_idle_ones_keep_them() {
     let (server, observer) = tests::start_connected().await;
-    run_each(
-        &observer,
-        "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0)",
-    )
-    .await;
+    let proxy = Server::start_proxy(&["--primary", &format!("127.0.0.1:{}", server.port)]).await;
+    let proxy_observer = server.connect("postgres").await;
+    tokio::join!(lose_vanished_clients(&server, observer, 0), lose_vanished_clients(&proxy, proxy_observer, 1));
+}
+
+/// Lets clients of `entry` take locks in a table of their own, and some of them vanish.
+#[cfg(target_os = "linux")]
+async fn lose_vanished_clients(entry: &Server, observer: tokio_postgres::Client, number: u32) {
+    let table = format!("t{number}");
+    run(&observer, &format!("CREATE TABLE {table} AS SELECT id, 0 AS n FROM generate_series(1, 5) id")).await;
     let [mut idle, mut slow, quiet, mut busy, mut flooded] = [1, 2, 3, 4, 5].map(|id| {
-        let mut client = RawClient::connect(server.port, "postgres");
-        query_value(&mut client, &format!("BEGIN; UPDATE t SET n = 1 WHERE id = {id}"));
+        let mut client = RawClient::connect(entry.port, "postgres");
+        query_value(&mut client, &format!("BEGIN; UPDATE {table} SET n = 1 WHERE id = {id}"));
         client
     });
+    let mut advisory = RawClient::connect(entry.port, "postgres");
+    query_value(&mut advisory, &format!("SELECT pg_advisory_lock({number})"));
+    advisory.vanish();
     // This result is larger than the buffers of the sockets.
     let large_query = raw::query("SELECT repeat('x', 10000) FROM generate_series(1, 2000)");
     slow.send(&large_query);
@@ -252,9 +260,10 @@ async fn vanished_clients_lose_their_locks_and_idle_ones_keep_them() {
     busy.vanish();
     busy.send(&raw::query("SELECT 1"));
 
-    run_each(&observer, "SET lock_timeout = '90s'; UPDATE t SET n = 2 WHERE id > 2").await;
+    run_each(&observer, &format!("SET lock_timeout = '90s'; UPDATE {table} SET n = 2 WHERE id > 2")).await;
+    run(&observer, &format!("SELECT pg_advisory_lock({number})")).await;
     query_value(&mut idle, "COMMIT");
     slow.read_until_ready();
     query_value(&mut slow, "COMMIT");
-    assert_eq!(column(&observer, "SELECT n FROM t ORDER BY id").await, ["1", "1", "2", "2", "2"]);
+    assert_eq!(column(&observer, &format!("SELECT n FROM {table} ORDER BY id")).await, ["1", "1", "2", "2", "2"]);
 }

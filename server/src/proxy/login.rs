@@ -23,6 +23,7 @@ use crate::client::passfile::{Passfile, Passwords};
 use crate::wire::encryption::PendingClient;
 use crate::wire::frame::{Input, MESSAGE_BYTES_MAX};
 use crate::wire::guard::WireError;
+use crate::wire::keepalive::KeepAlive;
 use crate::wire::local_account::LocalAccount;
 use crate::wire::output::Output;
 use crate::wire::pre_auth::PendingConnection;
@@ -67,6 +68,7 @@ fn read_passwords(passfile: &Passfile) -> Result<Passwords> {
 pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketAddr, guest: PendingConnection) {
     let _ = stream.set_nodelay(true);
     let server_address = stream.local_addr().ok();
+    let keep_alive = KeepAlive::new(&stream);
     let (reader, writer) = stream.into_split();
     let mut input = Input::new(reader);
     let mut output = Output::new(writer);
@@ -92,7 +94,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, address: SocketA
             output.put(&Authentication::Ok);
             let (reader, buffer) = input.into_parts();
             Session::new(proxy, login, MessageReader::new(reader, buffer, MESSAGE_BYTES_MAX), output, server)
-                .run()
+                .run(keep_alive)
                 .await;
         }
         Err(error) => reject_client(address, &mut output, &error).await,

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use model::{Error, SqlState, error};
@@ -27,6 +28,7 @@ use crate::client::message::{Message, MessageReader, reply, request};
 use crate::wire::CLOSE_TIMEOUT;
 use crate::wire::frame::READ_AHEAD_BYTES_MAX;
 use crate::wire::guard::shutting_down;
+use crate::wire::keepalive::KeepAlive;
 use crate::wire::output::Output;
 
 /// The maximum bytes of server replies that the proxy withholds from the client. As long as the client has seen no
@@ -136,12 +138,21 @@ impl Session {
         session
     }
 
-    /// Serves the client until it leaves, an administrator ends its session, or the proxy stops.
-    pub(super) async fn run(mut self) {
-        let end = loop {
-            if let Err(end) = self.step().await {
-                break end;
+    /// Serves the client until it leaves, an administrator ends its session, or the proxy stops. The proxy's machine
+    /// answers the server's probes, so only `keep_alive` can notice that a client with locks has vanished.
+    pub(super) async fn run(mut self, keep_alive: KeepAlive) {
+        let may_hold_locks = AtomicBool::new(false);
+        let relay = async {
+            loop {
+                if let Err(end) = self.step(&may_hold_locks).await {
+                    break end;
+                }
             }
+        };
+        let end = tokio::select! {
+            biased;
+            end = relay => end,
+            never = keep_alive.watch(|| may_hold_locks.load(Ordering::Relaxed)) => match never {},
         };
         self.server = None;
         if let SessionEnd::Fatal(error) = end {
@@ -150,8 +161,8 @@ impl Session {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.output.flush()).await;
     }
 
-    /// Handles all complete messages, and then waits until a socket is ready.
-    async fn step(&mut self) -> Result<(), SessionEnd> {
+    /// Handles all complete messages, updates `may_hold_locks`, and then waits until a socket is ready.
+    async fn step(&mut self, may_hold_locks: &AtomicBool) -> Result<(), SessionEnd> {
         self.handle_replies().await?;
         if self.server.is_none() && self.state.is_listening() {
             return Err(notifications_lost(&self.failure).into());
@@ -176,7 +187,9 @@ impl Session {
         let can_read_client = can_read_server
             && self.server.as_mut().is_none_or(|server| server.channel.unsent_bytes() < UNSENT_BYTES_MAX)
             && (self.queue.is_empty() || self.input.buffered() < READ_AHEAD_BYTES_MAX);
-        let is_idle = unsent_bytes == 0 && !self.batch.started && !self.state.in_block();
+        let is_in_transaction = self.batch.started || self.state.in_block();
+        may_hold_locks.store(is_in_transaction || self.state.may_hold_locks, Ordering::Relaxed);
+        let is_idle = unsent_bytes == 0 && !is_in_transaction;
         let server = &mut self.server;
         let mut stopping = self.proxy.stopping.subscribe();
         let exchange = async move {

@@ -24,13 +24,13 @@ pub(crate) struct KeepAlive {
 
 impl KeepAlive {
     /// The result must be used only while `stream` is open. A duplicate would cost each client a second descriptor.
-    pub(super) fn new(stream: &TcpStream) -> Self {
+    pub(crate) fn new(stream: &TcpStream) -> Self {
         Self { socket: Some(stream.as_raw_fd()) }
     }
 
     /// Shuts the socket down if its client stops answering while `holds_locks`. The session then ends as after any
     /// other disconnect, whether it was reading or writing.
-    pub(super) async fn watch(self, holds_locks: impl Fn() -> bool) -> Infallible {
+    pub(crate) async fn watch(self, holds_locks: impl Fn() -> bool) -> Infallible {
         if let Some(socket) = self.socket {
             // SAFETY: the caller drops this future together with the connection that owns the stream.
             #[expect(unsafe_code, reason = "TLS hides the stream, so only its descriptor is at hand")]

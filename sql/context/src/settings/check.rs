@@ -23,6 +23,8 @@ pub(super) enum Check {
     Real(f64, f64),
     /// A duration with an optional unit, stored in milliseconds.
     Millis,
+    /// A duration with an optional unit, stored and shown in seconds.
+    Seconds,
     /// A size with an optional unit, stored in kB, with this minimum.
     Kilobytes(i64),
     /// A size with an optional unit, stored in pages of 8 kB, with this minimum.
@@ -57,6 +59,7 @@ type Unit = (&'static str, f64);
 /// The units of durations, from the largest to the smallest.
 const TIME_UNITS: &[Unit] =
     &[("d", 86_400_000.0), ("h", 3_600_000.0), ("min", 60_000.0), ("s", 1000.0), ("ms", 1.0), ("us", 0.001)];
+const SECOND_UNITS: &[Unit] = &[("d", 86_400.0), ("h", 3600.0), ("min", 60.0), ("s", 1.0), ("ms", 1e-3), ("us", 1e-6)];
 const SIZE_UNITS: &[Unit] =
     &[("TB", 1_073_741_824.0), ("GB", 1_048_576.0), ("MB", 1024.0), ("kB", 1.0), ("B", 1.0 / 1024.0)];
 const PAGE_UNITS: &[Unit] =
@@ -91,6 +94,7 @@ pub(super) fn validate_value(setting: &Setting, value: &str, old: &str) -> Resul
         },
         Check::Int(min, max) => parse_integer(setting.name, value, (min, max), &[], "")?,
         Check::Millis => parse_integer(setting.name, value, (0, INT_MAX), TIME_UNITS, TIME_UNITS_HINT)?,
+        Check::Seconds => parse_integer(setting.name, value, (0, INT_MAX), SECOND_UNITS, TIME_UNITS_HINT)?,
         Check::Kilobytes(min) => parse_integer(setting.name, value, (min, INT_MAX), SIZE_UNITS, SIZE_UNITS_HINT)?,
         Check::Pages(min) => parse_integer(setting.name, value, (min, INT_MAX), PAGE_UNITS, SIZE_UNITS_HINT)?,
         Check::Real(min, max) => match parse_number(value.trim()) {

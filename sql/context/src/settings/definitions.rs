@@ -11,7 +11,7 @@ use super::check::{Check, INT_MAX};
 pub struct Setting {
     /// The name, with PostgreSQL's capitalization.
     pub name: &'static str,
-    /// The default value, without a unit suffix. Durations are in milliseconds, and sizes in kB or 8 kB pages.
+    /// The default value, without a unit suffix. Durations and sizes are in the unit of their `check`.
     pub default: &'static str,
     pub(super) check: Check,
     /// Whether clients get a ParameterStatus message when the value changes.
@@ -183,6 +183,11 @@ settings! {
     "random_page_cost" = "4", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
     "recursive_worktable_factor" = "10", Check::Real(0.001, 1e6), false, "Accepted, without effect.";
     "seq_page_cost" = "1", Check::Real(0.0, f64::MAX), false, "Accepted, without effect.";
+    "client_connection_check_interval" = "0", Check::Millis, false, "Accepted, without effect.";
+    "tcp_keepalives_count" = "0", Check::Int(0, INT_MAX), false, "Accepted, without effect.";
+    "tcp_keepalives_idle" = "0", Check::Seconds, false, "Accepted, without effect.";
+    "tcp_keepalives_interval" = "0", Check::Seconds, false, "Accepted, without effect.";
+    "tcp_user_timeout" = "0", Check::Millis, false, "Accepted, without effect.";
     "temp_buffers" = "1024", Check::Pages(100), false, "Accepted, without effect.";
 }
 
