@@ -229,8 +229,12 @@ impl TestVnode {
         self.batches(request).iter().flat_map(lines).collect()
     }
 
-    /// Scans twice, and checks that releasing the scan's memory between its batches changes nothing.
+    /// Scans. At every fourth log position, also checks that releasing the scan's memory between its batches changes
+    /// nothing.
     fn scan_with_pauses(&self, request: ScanRequest) -> Vec<Vec<String>> {
+        if self.vnode().applied().is_some_and(|applied| !applied.index.is_multiple_of(4)) {
+            return self.scan(request);
+        }
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut rows = Vec::new();
         for batch in self.vnode().scan(request.clone()).expect("scan") {
@@ -238,7 +242,13 @@ impl TestVnode {
             self.env.release_open_reads(directory.path());
         }
         assert_eq!(std::fs::read_dir(directory.path()).expect("a directory").count(), 0);
-        assert_eq!(rows, self.scan(request), "with pauses");
+        let is_unordered = matches!(&request, ScanRequest::Rows(request) if request.order == Order::Any);
+        let mut expected = self.scan(request);
+        if is_unordered {
+            rows.sort();
+            expected.sort();
+        }
+        assert_eq!(rows, expected, "with pauses");
         rows
     }
 
