@@ -16,8 +16,11 @@ use crate::vgroup::Replica;
 use crate::vnodes::compaction::already_compacting;
 
 impl MaintenanceService {
-    /// Runs FLUSH or TRIM on this dnode's replica of a vgroup.
+    /// Runs FLUSH or TRIM on this dnode's replica of a vgroup, or the last step of COMPACT.
     pub(crate) async fn maintain(&self, vgroup: VgroupId, work: Maintenance) -> Result<()> {
+        if let Maintenance::Erase(database) = work {
+            return Box::pin(self.erase(database)).await;
+        }
         let Some(replica) = self.vnodes.await_caught_up_replica(vgroup).await else { return Ok(()) };
         let deadline = self.context.deadline();
         let may_pass = |error: &Error| {

@@ -5,6 +5,7 @@
 //! layer schedules compaction itself and only gets a periodic tick from here.
 
 mod commands;
+mod erasure;
 mod orphan_cleanup;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use crate::routing::Router;
 use crate::status::StatusReporter;
 use crate::vgroup::Replica;
 use crate::vnodes::{PINNED_SEGMENTS_MAX, VnodeManager};
+use crate::wal_archive::WalArchiver;
 use crate::wal_archive::log_shipping::LogShipper;
 use crate::world::spawn_critical;
 use orphan_cleanup::CleanupProgress;
@@ -31,8 +33,8 @@ use orphan_cleanup::CleanupProgress;
 /// The number of mnode log entries after which the catalog file is rewritten.
 const CATALOG_FLUSH_ENTRIES: u64 = 128;
 
-/// The maximum delay before a vnode is flushed after a drop or delete. The flush lets the rows' disk space be freed.
-const DELETE_FLUSH_DELAY: Duration = Duration::from_secs(10);
+/// The maximum delay before a vnode is flushed after a drop, a delete or many updates, which lets it compact them.
+const EARLY_FLUSH_DELAY: Duration = Duration::from_secs(10);
 
 /// The number of maintenance rounds between two checks for expired data.
 const RETENTION_ROUNDS: u32 = 60;
@@ -51,6 +53,7 @@ type ReopenBackoffs = BTreeMap<VgroupId, (Instant, Duration)>;
 pub(crate) struct MaintenanceService {
     pub(crate) status: Arc<StatusReporter>,
     pub(crate) retention: Arc<RetentionService>,
+    pub(crate) archiver: Arc<WalArchiver>,
     pub(crate) shipper: Arc<LogShipper>,
     pub(crate) router: Arc<Router>,
     pub(crate) vnodes: Arc<VnodeManager>,
@@ -246,11 +249,11 @@ impl MaintenanceService {
             let unflushed = replica.group.store.log().backlog(vnode.durable().map_or(0, |durable| durable.index));
             let pins_wal = unflushed.segments > PINNED_SEGMENTS_MAX;
             let since = *unflushed_since.entry(replica.id()).or_insert_with(Instant::now);
-            let has_deletes = vnode.has_unflushed_deletes();
+            let is_urgent = vnode.needs_early_flush();
             vnode.schedule_compactions();
-            if bytes == 0 && !pins_wal && !has_deletes {
+            if bytes == 0 && !pins_wal && !is_urgent {
                 unflushed_since.insert(replica.id(), Instant::now());
-            } else if pins_wal || since.elapsed() > age_max || (has_deletes && since.elapsed() > DELETE_FLUSH_DELAY) {
+            } else if pins_wal || since.elapsed() > age_max || (is_urgent && since.elapsed() > EARLY_FLUSH_DELAY) {
                 unflushed_since.insert(replica.id(), Instant::now());
                 due.push(replica.clone());
             }

@@ -131,6 +131,7 @@ pub(super) fn assemble(core: &CoreServices) -> Node {
         vnodes: core.vnodes.clone(),
         router: core.router.clone(),
         shipper: core.shipper.clone(),
+        archiver: core.archiver.clone(),
         retention: retention.clone(),
         status: status.clone(),
     });

@@ -321,6 +321,9 @@ pub enum Maintenance {
     Flush,
     /// Deletes data that is older than KEEP.
     Trim,
+    /// Erases what COMPACT has left of a database's deleted rows. It concerns the whole dnode, whatever the vgroup.
+    /// Needs `RELEASE_2_0`.
+    Erase(model::DatabaseId),
 }
 
 /// The response to a [`Request`].

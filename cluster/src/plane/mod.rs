@@ -184,7 +184,8 @@ impl DataPlane for Plane {
                 Command::Flush(database) => self.maintenance.maintain_database(database, Maintenance::Flush).await,
                 Command::Compact { database, range } => {
                     self.maintenance.compact_database(database, range).await?;
-                    Box::pin(self.jobs.cold.offload(database, Some(range))).await.map(|_| Reply::Done)
+                    Box::pin(self.jobs.cold.offload(database, Some(range))).await?;
+                    Ok(Reply::Notices(Box::pin(self.maintenance.erase_everywhere(database)).await))
                 }
                 Command::Cold(command) => Box::pin(self.jobs.cold.execute(command)).await,
                 Command::KillCompact(id) => self.maintenance.kill_compaction(id).await,

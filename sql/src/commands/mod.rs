@@ -18,6 +18,7 @@ pub(crate) mod streams;
 pub(crate) mod timescale;
 
 use model::catalog::CatalogChange;
+use model::cold::ColdCommand;
 use model::plane::Command;
 use model::recovery::backup::BackupCommand;
 use model::{Result, fail};
@@ -26,7 +27,7 @@ use crate::statement::txn::series_drops::record_final_change;
 use crate::statement::{StatementContext, resolve};
 use admin::backup::{archive_cluster, back_up, define_schedule, restore_databases, send_backup_command};
 use admin::cluster::change_cluster;
-use admin::compact::{compact_database, kill_compact};
+use admin::compact::{compact_database, kill_compact, vacuum_full};
 use admin::default_settings::set_default_setting;
 use admin::replication::manage_replication;
 use admin::users::{alter_user, create_user, drop_user};
@@ -99,14 +100,14 @@ pub(crate) async fn run_ddl(context: &mut StatementContext, statement: Statement
             send_backup_command(context, BackupCommand::Promote { force }, "PROMOTE STANDBY").await
         }
         Statement::Replica(order) => manage_replication(context, *order).await,
+        Statement::VacuumFull(tables) => Box::pin(vacuum_full(context, &tables)).await,
         Statement::KillCompact(id) => kill_compact(context, id).await,
         Statement::Cluster(statement) => change_cluster(context, &statement).await,
         Statement::BackUpTables(tables, options, new_store) => {
             admin::backup::back_up_tables(context, &tables, options, new_store).await
         }
         Statement::Offload(name) => {
-            let command = |id| Command::Cold(model::cold::ColdCommand::Offload(id));
-            run_database_command(context, &name, command, "OFFLOAD DATABASE").await
+            run_database_command(context, &name, |id| Command::Cold(ColdCommand::Offload(id)), "OFFLOAD DATABASE").await
         }
         Statement::Trim(name) => run_database_command(context, &name, Command::Trim, "TRIM DATABASE").await,
         other => fail!(InternalError, "no handler for statement {other:?}"),

@@ -70,7 +70,7 @@ fn required_right(statement: &Statement) -> Right<'_> {
         | S::CreateTable(_) | S::CreateChildren(_) | S::RestoreTimeSeries(_) | S::CreateTableAs(_)
         | S::AlterTable { .. } | S::DropTable { .. } | S::Index(_) | S::Comment(..) | S::CreateView { .. }
         | S::Object(_) | S::Stream(_) | S::Definition(_) | S::Procedure(_) | S::Consume(_)
-        | S::ClusterTable(_) => Right::PerObject,
+        | S::ClusterTable(_) | S::VacuumFull(_) => Right::PerObject,
         S::Show(
             Show::Databases | Show::UserDatabases | Show::Tables(..) | Show::Stables(..) | Show::Views(..)
             | Show::Cardinality(_)

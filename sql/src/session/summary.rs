@@ -116,6 +116,7 @@ fn classify_statement(statement: &Statement) -> (StatementClass, &'static str) {
         Statement::Access(statement) => (Definition, statement.command_tag()),
         Statement::Do(_) => (Definition, "DO"),
         Statement::ClusterTable(_) => (Definition, "CLUSTER"),
+        Statement::VacuumFull(_) => (Definition, "VACUUM"),
         Statement::Flush(_) => (Definition, "FLUSH DATABASE"),
         Statement::Compact { .. } => (Definition, "COMPACT DATABASE"),
         Statement::KillCompact(_) => (Definition, "KILL COMPACT"),

@@ -83,6 +83,20 @@ pub trait BlockStore: Send + Sync {
     /// If the disk fails. It is then unknown whether the changes were applied.
     fn write_meta(&self, batch: MetaBatch) -> Result<(), Halt>;
 
+    /// Returns the size of the metadata on disk. The default suits a store without files.
+    fn measure_meta(&self) -> MetaSize {
+        MetaSize::default()
+    }
+
+    /// Rewrites the metadata, so that no file has a deleted or overwritten value.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    fn compact_meta(&self) -> Result<(), Halt> {
+        Ok(())
+    }
+
     /// Writes a copy of all data and metadata into the new directory `dir`.
     ///
     /// # Errors
@@ -108,6 +122,15 @@ pub trait BlockStore: Send + Sync {
 
     /// Returns the size of the store on disk in bytes.
     fn bytes(&self) -> u64;
+}
+
+/// The size of a store's metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MetaSize {
+    /// The bytes of its sorted files.
+    pub bytes: u64,
+    /// An estimate of the bytes that were deleted since it was opened or compacted.
+    pub deleted_bytes: u64,
 }
 
 /// Tells a store that is being opened whether it may discard unreadable records at the end of RocksDB's log of metadata

@@ -14,15 +14,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rocksdb::{
-    AsRawPtr, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Env,
-    FlushOptions, IngestExternalFileOptions, Options, ReadOptions, SstFileWriter, WriteBatch, WriteBufferManager,
-    WriteOptions,
+    AsRawPtr, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamilyDescriptor, CompactOptions, DB,
+    DBCompressionType, DBRecoveryMode, Env, FlushOptions, IngestExternalFileOptions, Options, ReadOptions,
+    SstFileWriter, WaitForCompactOptions, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use crate::files::OpenFiles;
 use crate::halt::Halt;
 use crate::kv::cache_only;
-use crate::kv::{BlockStore, FileWriter, FinishedFile, LinkedFile, LogTail, MetaBatch, StoredValue, Visit, records};
+use crate::kv::{
+    BlockStore, FileWriter, FinishedFile, LinkedFile, LogTail, MetaBatch, MetaSize, StoredValue, Visit, records,
+};
 
 const META: &str = "meta";
 /// The memory limit for all metadata memtables of a dnode. It is lowered to a quarter of the block cache if that is
@@ -230,6 +232,7 @@ pub struct RocksStore {
     options: Options,
     /// The options for point reads.
     read_options: ReadOptions,
+    deleted_meta_bytes: AtomicU64,
     /// The number of data files that it may keep open.
     file_share: AtomicU64,
     /// Marks the store's directory as in use. It is declared after `db`, so that it is dropped only after RocksDB has
@@ -322,6 +325,7 @@ impl RocksStore {
             incoming: dir.join("incoming"),
             options: shared.data_options(),
             read_options: ReadOptions::default(),
+            deleted_meta_bytes: AtomicU64::new(0),
             file_share: AtomicU64::new(OPENING_SHARE_MIN),
             _guard: guard,
         }
@@ -348,6 +352,16 @@ impl RocksStore {
 
     fn meta(&self) -> &rocksdb::ColumnFamily {
         self.db.cf_handle(META).expect("the store was opened with the meta column family")
+    }
+
+    /// Estimates the bytes that `batch` deletes. Adjacent keys with the same first byte have values of similar size.
+    fn estimate_deleted_bytes(&self, batch: &MetaBatch) -> Result<u64, Halt> {
+        let deleted: Vec<_> = batch.changes.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key).collect();
+        let estimate = |keys: &[&Vec<u8>]| -> Result<u64, Halt> {
+            let sample = self.get_meta(keys[keys.len() / 2])?;
+            Ok((sample.map_or(0, |value| value.len()) * keys.len()) as u64)
+        };
+        deleted.chunk_by(|one, next| one.first() == next.first()).map(estimate).sum()
     }
 
     fn flush_meta(&self) -> Result<(), Halt> {
@@ -529,6 +543,7 @@ impl BlockStore for RocksStore {
     }
 
     fn write_meta(&self, batch: MetaBatch) -> Result<(), Halt> {
+        let deleted_bytes = self.estimate_deleted_bytes(&batch)?;
         let meta = self.meta();
         let mut rocks = WriteBatch::default();
         for (key, value) in &batch.changes {
@@ -542,8 +557,25 @@ impl BlockStore for RocksStore {
         options.set_sync(true);
         let is_large = rocks.size_in_bytes() > PREALLOCATION_BYTES;
         self.db.write_opt(rocks, &options).map_err(|error| self.to_halt("write the metadata of", &error))?;
+        self.deleted_meta_bytes.fetch_add(deleted_bytes, Ordering::Relaxed);
         // RocksDB would keep a large batch in memory until the next write. A split or a restart would then wait for it.
         if is_large { self.flush_meta() } else { Ok(()) }
+    }
+
+    fn measure_meta(&self) -> MetaSize {
+        let bytes = self.db.get_column_family_metadata_cf(self.meta()).size;
+        MetaSize { bytes, deleted_bytes: self.deleted_meta_bytes.load(Ordering::Relaxed) }
+    }
+
+    fn compact_meta(&self) -> Result<(), Halt> {
+        self.deleted_meta_bytes.store(0, Ordering::Relaxed);
+        // The flush also deletes RocksDB's log.
+        self.flush_meta()?;
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        self.db.compact_range_cf_opt(self.meta(), None::<&[u8]>, None::<&[u8]>, &options);
+        // Only this call reports errors, and waits until the old files are deleted.
+        self.db.wait_for_compact(&WaitForCompactOptions::default()).map_err(|error| self.to_halt("compact", &error))
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<(), Halt> {

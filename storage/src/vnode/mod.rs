@@ -11,6 +11,7 @@ mod bookmarks;
 mod bounds;
 mod chunks;
 mod cold;
+mod erase;
 mod export;
 mod inspect;
 mod keys;
@@ -79,6 +80,7 @@ use crate::vnode::write::retry::RetryLookup;
 use crate::wal::Position;
 pub use bookmarks::Bookmarks;
 pub use cold::{ColdAccess, ColdCache, ColdCacheOptions, ColdPolicy, ColdStep, ColdStore, ColdUsage, UploadPlan};
+pub use erase::{Holder, erase_remains};
 pub use export::{Export, ExportedRun, IdRemap};
 pub use inspect::{inspect, inspect_runs};
 pub use open_reads::{OpenReads, QueuedBatch, READ_GRACE, ReadAhead, StoredBatch};
@@ -170,6 +172,10 @@ struct Inner {
     /// received no rows.
     rounds: u64,
     touched: BTreeMap<i32, u64>,
+    /// The round in which each bucket last received a bulk update.
+    updated: BTreeMap<i32, u64>,
+    /// The round from which the dead rows of further runs may be counted.
+    next_count_round: u64,
     /// The version (hybrid logical clock timestamp) of the last log entry that has been flushed.
     durable_clock: u64,
     /// The value of [`State::horizon`] at the last flush. All changes up to this version are on disk. Any change that
@@ -415,14 +421,13 @@ impl Vnode {
         self.metrics.totals()
     }
 
-    /// Returns whether a drop or delete was applied but not flushed yet. The disk space of its rows cannot be freed
-    /// before that flush.
+    /// Returns whether a flush would let disk space be freed, or many updates be compacted.
     #[must_use]
-    pub fn has_unflushed_deletes(&self) -> bool {
+    pub fn needs_early_flush(&self) -> bool {
         let inner = self.inner.read();
         let dirty = &inner.state.dirty;
         let has_drops = !(dirty.dropped_tables.is_empty() && dirty.dropped.is_empty());
-        (has_drops || inner.state.tombstones.has_changes()) && inner.state.applied != self.durable()
+        has_drops || inner.state.has_deletes_to_flush() || inner.active.has_many_updates()
     }
 
     /// Starts a scan of a consistent snapshot, which includes everything applied before the call and nothing after it.
@@ -584,6 +589,8 @@ impl Inner {
             reservations: Reservations::default(),
             rounds: 0,
             touched: BTreeMap::new(),
+            updated: BTreeMap::new(),
+            next_count_round: 0,
         }
     }
 

@@ -63,6 +63,8 @@ pub(crate) struct State {
     gaps: BTreeSet<Suid>,
     /// The number of deletes, and of updates of plain tables, in each relation since the vnode was opened.
     deletes: HashMap<Suid, u64>,
+    /// The version of the last range delete or table drop in each relation since the vnode was opened.
+    pub(crate) last_removals: HashMap<Suid, u64>,
 }
 
 /// Tracks the parts of the state that the next flush must write. The tables, their histories, the tombstones and the
@@ -155,6 +157,7 @@ impl State {
         self.series.remove(&series);
         self.dirty.dropped_tables.entry(series.suid).or_default().push(sid);
         self.record_table_drop(series.suid);
+        self.last_removals.insert(series.suid, self.clock + 1);
     }
 
     fn record_table_drop(&mut self, suid: Suid) {
@@ -173,6 +176,7 @@ impl State {
             self.dirty.dropped.insert(suid);
         }
         self.deletes.remove(&suid);
+        self.last_removals.remove(&suid);
         if self.row_ids.remove(&suid).is_some() {
             self.dirty.row_ids.insert(suid);
         }
@@ -189,5 +193,11 @@ impl State {
         let replaces =
             self.pairing.as_ref().filter(|_| !self.must_replicate(version)).map_or(version, |pairing| pairing.horizon);
         self.tombstones.delete_range(suid, sids, range, (version, replaces));
+        self.last_removals.insert(suid, version.max(self.clock + 1));
+    }
+
+    /// Returns whether a flush would store or delete tombstones or pages, even if no entry was applied since the last.
+    pub(crate) fn has_deletes_to_flush(&self) -> bool {
+        self.tombstones.has_changes() || self.series.has_unused_pages() || self.series.has_pages_to_erase()
     }
 }

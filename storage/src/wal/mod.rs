@@ -32,6 +32,7 @@ mod writer;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -218,6 +219,24 @@ impl Wal {
     /// The error that halted the log.
     pub async fn sync(&self) -> Result<(), Halt> {
         self.submit_and_wait(|done| Op::Sync { done }).await
+    }
+
+    /// Continues the log in a file of zeros, and deletes the free files. Each older segment is deleted instead of
+    /// reused, once no group has an entry in it.
+    ///
+    /// # Errors
+    ///
+    /// The error that halted the log.
+    pub async fn start_clean_segment(&self) -> Result<(), Halt> {
+        self.submit_and_wait(|done| Op::StartClean { done }).await
+    }
+
+    /// Returns whether a segment from before the last [`Wal::start_clean_segment`] is still in use. If none is, their
+    /// files are gone after the next [`Wal::sync`].
+    #[must_use]
+    pub fn has_segments_to_erase(&self) -> bool {
+        let shared = &self.0.shared;
+        shared.segments.lock().range(..shared.first_clean.load(Ordering::Relaxed)).next().is_some()
     }
 
     /// Writes and syncs all queued records, then stops the writer. Later calls fail with [`Halt::Closed`].

@@ -1,7 +1,7 @@
 //! The bounded queue between the log's callers and its writer, and the state that both share.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
@@ -53,6 +53,10 @@ pub(crate) enum Op {
     Sync {
         done: Completion,
     },
+    /// Does the work of [`super::Wal::start_clean_segment`].
+    StartClean {
+        done: Completion,
+    },
     /// Stops the writer after everything that was queued earlier. It syncs first if `done` is set.
     Stop {
         done: Option<Completion>,
@@ -67,6 +71,7 @@ impl Op {
             | Self::Vote { done, .. }
             | Self::Drop { done, .. }
             | Self::Sync { done }
+            | Self::StartClean { done }
             | Self::Stop { done: Some(done) } => done(Err(halt.clone())),
             Self::Purge { .. } | Self::Truncate { .. } | Self::Stop { done: None } => {}
         }
@@ -80,7 +85,7 @@ impl Op {
             | Self::Purge { group, .. }
             | Self::Truncate { group, .. }
             | Self::Drop { group, .. } => Some(group.id),
-            Self::Sync { .. } | Self::Stop { .. } => None,
+            Self::Sync { .. } | Self::StartClean { .. } | Self::Stop { .. } => None,
         }
     }
 }
@@ -110,6 +115,8 @@ pub(crate) struct SharedState {
     pub(crate) capacity: Semaphore,
     pub(crate) groups: Mutex<BTreeMap<VgroupId, Arc<Group>>>,
     pub(crate) segments: Mutex<BTreeMap<u64, Arc<Segment>>>,
+    /// The segments before this one are deleted instead of reused.
+    pub(crate) first_clean: AtomicU64,
     /// The initial record serial number for new Raft groups. It exceeds all numbers used before the log was opened.
     serial_base: u64,
     /// The last record serial number of each Raft group dropped since the log was opened. A group that is recreated
@@ -140,6 +147,7 @@ impl SharedState {
             capacity: Semaphore::new(room.min(Semaphore::MAX_PERMITS)),
             groups: Mutex::default(),
             segments: Mutex::default(),
+            first_clean: AtomicU64::new(0),
             serial_base: sequence << RUN_SHIFT,
             dropped: Mutex::default(),
             cached: AtomicUsize::new(0),

@@ -97,6 +97,14 @@ impl SegmentPool {
         self.files.remove(&file.name).map_err(Halt::disk_at(format!("remove {}", file.name)))
     }
 
+    /// Deletes all free files, which still have the records of their last use.
+    pub(crate) fn clear(&self) -> Result<(), Halt> {
+        while let Some(file) = self.take() {
+            self.files.remove(&file.name).map_err(Halt::disk_at(format!("remove {}", file.name)))?;
+        }
+        Ok(())
+    }
+
     /// Returns the number of free files.
     pub(crate) fn len(&self) -> usize {
         self.free.lock().len()

@@ -254,6 +254,11 @@ impl Writer {
                 self.sync_wanted = true;
                 self.batch.completions.push((AckAfter::Sync, done));
             }
+            Op::StartClean { done } => {
+                let started = self.start_clean_segment();
+                done(started.clone());
+                started?;
+            }
             Op::Stop { done } => self.stop(done)?,
         }
         Ok(())
@@ -467,6 +472,14 @@ impl Writer {
         Ok(())
     }
 
+    fn start_clean_segment(&mut self) -> Result<(), Halt> {
+        self.flush()?;
+        self.pool.clear()?;
+        self.rotate(0)?;
+        self.shared.first_clean.store(self.active.segment.sequence, Ordering::Relaxed);
+        Ok(())
+    }
+
     fn prepare_ahead(&self) {
         if self.threads {
             self.pool.prepare_ahead();
@@ -490,14 +503,14 @@ impl Writer {
             let name = segment.name();
             let disk = || Halt::disk_at(format!("release {name}"));
             match Arc::try_unwrap(segment) {
-                Ok(segment) => {
+                Ok(segment) if sequence >= self.shared.first_clean.load(Ordering::Relaxed) => {
                     let free = format!("{sequence:016x}.free");
                     self.files.rename(&name, &free).map_err(disk())?;
                     let Segment { file, length, .. } = segment;
                     self.pool.recycle(FreeFile { name: free, file, length, allocated: length })?;
                 }
-                // A reader still uses the segment. Its handle stays valid, but the file must not be reused.
-                Err(_) => self.files.remove(&name).map_err(disk())?,
+                // The records are to be erased, or a reader still uses them. Its handle stays valid.
+                _ => self.files.remove(&name).map_err(disk())?,
             }
             // Sync after each segment, so that a crash cannot leave a gap among the remaining ones.
             self.files.sync_directory().map_err(disk())?;

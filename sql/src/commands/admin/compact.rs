@@ -1,10 +1,15 @@
-//! COMPACT DATABASE and KILL COMPACT.
+//! COMPACT DATABASE, VACUUM FULL and KILL COMPACT.
 
+use std::collections::BTreeSet;
+
+use model::access::Object;
 use model::plane::Command;
-use model::{Precision, Result, TimeRange, error};
+use model::{Precision, Result, SqlState, TimeRange, error, fail};
+use sql_context::access::Need;
 
-use crate::statement::{StatementContext, resolve};
-use syntax::statement::TimeBound;
+use super::backup::send_admin_command;
+use crate::statement::{StatementContext, resolve, warn_skipped};
+use syntax::statement::{TableName, TimeBound};
 
 /// Runs COMPACT DATABASE on all data, or on the buckets that overlap the given time range. Returns when the
 /// compaction has finished.
@@ -24,8 +29,39 @@ pub(crate) async fn compact_database(
     if let (true, Some(end)) = (range.is_empty(), end) {
         return Err(error!(InvalidParameterValue, "END WITH is earlier than START WITH").at(end.position));
     }
-    context.engine.plane.admin(Command::Compact { database: database.id, range }).await?;
-    Ok("COMPACT DATABASE".to_owned())
+    send_admin_command(context, Command::Compact { database: database.id, range }, "COMPACT DATABASE").await
+}
+
+/// Runs VACUUM FULL, which compacts the databases of `tables`, or the current one. As in PostgreSQL, it skips what the
+/// user does not own.
+pub(crate) async fn vacuum_full(context: &mut StatementContext, tables: &[TableName]) -> Result<String> {
+    if context.transaction.is_block() || context.transaction.is_dirty() {
+        fail!(ActiveSqlTransaction, "VACUUM cannot run inside a transaction block");
+    }
+
+    let mut databases = BTreeSet::new();
+    for name in tables {
+        let found = resolve::table(context.plane(), &context.name_scope(), name, Need::Alter).await;
+        match found {
+            Err(error) if error.state() == SqlState::InsufficientPrivilege => warn_skipped(context, &error.to_string()),
+            found => _ = databases.insert(found?.database.id),
+        }
+    }
+    if tables.is_empty() {
+        let database = resolve::database(context.plane(), context.database()).await?;
+        let catalog = context.plane().catalog();
+        let user = context.current_user();
+        if catalog.is_superuser(&user) || catalog.principal(&user).owns(database.id, &Object::Database) {
+            databases.insert(database.id);
+        } else {
+            warn_skipped(context, &format!("must be owner of database {}", database.name));
+        }
+    }
+
+    for database in databases {
+        send_admin_command(context, Command::Compact { database, range: TimeRange::ALL }, "VACUUM").await?;
+    }
+    Ok("VACUUM".to_owned())
 }
 
 /// Runs KILL COMPACT.

@@ -212,10 +212,12 @@ pub enum Statement {
     Do(Box<block::Block>),
     /// `CLUSTER table`.
     ClusterTable(TableName),
+    /// `VACUUM FULL [table, …]`.
+    VacuumFull(Vec<TableName>),
     /// GRANT, REVOKE, OWNER TO and related statements.
     Access(Box<AccessStatement>),
     /// A statement that is recognized but not implemented, such as CREATE TYPE, CREATE INDEX, CREATE EXTENSION,
-    /// COMMENT ON, ANALYZE or VACUUM. It is either rejected or ignored.
+    /// COMMENT ON, ANALYZE or a VACUUM without FULL. It is either rejected or ignored.
     Other(UnimplementedStatement),
     /// DESCRIBE.
     Describe(TableName),

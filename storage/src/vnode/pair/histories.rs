@@ -88,7 +88,7 @@ impl Histories {
     }
 
     /// Returns the number of drops that are newer than `version`.
-    pub(super) fn drops_above(&self, version: u64) -> usize {
+    pub(crate) fn drops_above(&self, version: u64) -> usize {
         self.iter_after(&(version, String::new())).filter(|(_, _, history)| history.dropped > version).count()
     }
 

@@ -1,6 +1,7 @@
 //! Chooses the runs to compact next. The work of each choice is in proportion to what it gains.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -14,6 +15,10 @@ use crate::vnode::{Inner, VnodeOptions};
 /// The maximum number of tombstones that a relation keeps in memory. Beyond that, the runs that they apply to are
 /// compacted.
 const TOMBSTONES_MAX: usize = if cfg!(test) { 16 } else { 16_384 };
+
+/// The rounds without a bulk update after which the updates of a bucket are merged. They outlast the delay of the flush
+/// that follows such an update, so that a backfill is merged once, and as a whole.
+const UPDATE_QUIET_ROUNDS: u64 = 15;
 
 /// The runs of one bucket that were chosen for a compaction.
 pub(super) struct CompactionChoice {
@@ -29,12 +34,35 @@ fn list_sizes(runs: &[Arc<Run>]) -> Vec<RunSize> {
     runs.iter().map(size).collect()
 }
 
+fn count_rows(runs: &[Arc<Run>]) -> u64 {
+    runs.iter().map(|run| run.header.rows).sum()
+}
+
+/// Estimates how many rows of plain tables are updates of older runs. Rows are numbered in the order of their inserts,
+/// so the new rows of a run are those above all earlier numbers.
+fn estimate_updates(runs: &[Arc<Run>]) -> u64 {
+    let count_above = |range: TimeRange, older: TimeRange| {
+        u64::try_from(range.max.saturating_sub(older.max.max(range.min.saturating_sub(1)))).unwrap_or(0)
+    };
+    let mut older = BTreeMap::new();
+    let mut updates = 0;
+    for (suid, bounds) in runs.iter().flat_map(|run| &run.header.bounds) {
+        let (numbers, ids) = older.entry(*suid).or_insert((TimeRange::NONE, TimeRange::NONE));
+        // The numbers repeat in a very large table without devices, whose ids are consecutive.
+        let inserts = count_above(bounds.numbers, *numbers).max(count_above(bounds.ids, *ids));
+        updates += bounds.rows.saturating_sub(inserts);
+        (*numbers, *ids) = (numbers.hull(bounds.numbers), ids.hull(bounds.ids));
+    }
+    updates
+}
+
 impl Inner {
     /// Chooses the next compaction that reads at most `bytes_max`. In order of priority: a run with many deleted rows,
-    /// a bucket with many runs, a run that keeps many tombstones in memory, and a cold bucket.
+    /// a bucket with many runs, one with many updates, a run that keeps many tombstones in memory, and a cold bucket.
     pub(super) fn pick_due(&self, options: &VnodeOptions, bytes_max: u64) -> Option<CompactionChoice> {
         self.pick_by_deleted_rows(bytes_max)
             .or_else(|| self.pick_by_tier(options, bytes_max))
+            .or_else(|| self.pick_by_updates(bytes_max))
             .or_else(|| self.pick_by_tombstones(bytes_max))
             .or_else(|| self.pick_cold_bucket(options, bytes_max))
     }
@@ -42,10 +70,22 @@ impl Inner {
     /// Chooses a run of which about a quarter is deleted. Rewriting it then writes at most three times the bytes that
     /// it frees.
     pub(super) fn pick_by_deleted_rows(&self, bytes_max: u64) -> Option<CompactionChoice> {
-        if self.state.dropped.is_empty() && self.state.tombstones.iter().next().is_none() {
-            return None;
-        }
         self.pick_single_run(bytes_max, |run| self.is_worth_rewriting(run))
+    }
+
+    /// Chooses a bucket of plain tables in which a quarter of the rows were updated. Scans must merge their blocks, and
+    /// cannot use their statistics.
+    fn pick_by_updates(&self, bytes_max: u64) -> Option<CompactionChoice> {
+        let mut unmerged = self.runs.iter().filter(|(_, runs)| runs.len() > 1);
+        unmerged.find_map(|(bucket, runs)| {
+            let quiet = self.rounds.saturating_sub(self.updated.get(bucket).copied().unwrap_or(0));
+            // In a pair, a merge keeps the versions above the horizon apart.
+            let is_due = quiet >= UPDATE_QUIET_ROUNDS
+                && estimate_updates(runs) * 5 >= count_rows(runs)
+                && runs.iter().all(|run| run.header.version_max <= self.durable_horizon);
+            let choice = is_due.then(|| self.pick_whole_bucket(*bucket, bytes_max))??;
+            Some(CompactionChoice { is_final: runs[0].header.is_final, ..choice })
+        })
     }
 
     /// Chooses a run to rewrite in order to free the memory of tombstones.
@@ -91,12 +131,19 @@ impl Inner {
         let mut unmerged = self.runs.iter().filter(|(_, runs)| runs.iter().any(|run| !run.header.is_final));
         unmerged.find_map(|(bucket, runs)| {
             let quiet = self.rounds.saturating_sub(self.touched.get(bucket).copied().unwrap_or(0));
+            // An update of one column in every row has few bytes.
             let is_due = quiet >= options.cold_rounds
-                && policy::is_final_compaction_due(&list_sizes(runs), options.recompresses_cold_buckets())
-                && self.list_free_stretches(*bucket).first() == Some(&(0..runs.len()));
-            let choice = is_due.then(|| self.pick_oldest_runs(*bucket, runs.len()))?;
-            (self.count_input_bytes(&choice) <= bytes_max).then_some(choice)
+                && (policy::is_final_compaction_due(&list_sizes(runs), options.recompresses_cold_buckets())
+                    || count_rows(&runs[1..]) * 2 > runs[0].header.rows);
+            is_due.then(|| self.pick_whole_bucket(*bucket, bytes_max))?
         })
+    }
+
+    /// Chooses all runs of a bucket, if they are free and have at most `bytes_max`.
+    fn pick_whole_bucket(&self, bucket: i32, bytes_max: u64) -> Option<CompactionChoice> {
+        let choice = self.pick_oldest_runs(bucket, self.runs[&bucket].len());
+        let is_free = self.list_free_stretches(bucket).first() == Some(&choice.range);
+        (is_free && self.count_input_bytes(&choice) <= bytes_max).then_some(choice)
     }
 
     /// Chooses the first `count` runs of a bucket for its final compaction.
@@ -127,8 +174,9 @@ impl Inner {
 
     /// Returns whether about a quarter of a run is deleted or dropped.
     pub(in crate::vnode) fn is_worth_rewriting(&self, run: &Run) -> bool {
+        let counted = run.dead_rows.lock().map_or(0, |counted| counted.rows);
         (run.bytes() > 0 && self.live_bytes(run) * 4 <= run.bytes() * 3)
-            || self.estimate_deleted_rows(run) * 4 > run.header.rows
+            || self.estimate_deleted_rows(run).max(counted) * 4 > run.header.rows
     }
 
     /// Returns the versions of the deletes that a rewrite of `run` would settle. The partner cluster has yet to confirm
@@ -143,10 +191,17 @@ impl Inner {
         let versions = self.find_settled_versions(run);
         let estimate_relation = |(suid, rows, _): &(Suid, u64, u64)| {
             let tombstones = self.state.tombstones.get(*suid).filter(|_| !versions.is_empty())?;
-            // Only row ids are dense enough to tell the number of rows from the length of a range.
-            let ids = if is_plain_bucket(run.bucket) { tombstones.count_deleted_keys(keys, &versions) } else { 0 };
+            let in_ranges = if is_plain_bucket(run.bucket) {
+                // Only row ids are dense enough to tell the number of rows from the length of a range.
+                tombstones.count_deleted_keys(keys, &versions)
+            } else if run.cold().is_some() && run.header.relations.len() == 1 {
+                // The dead rows of a cold run are not counted, because its headers are in the object store.
+                (*rows as f64 * tombstones.measure_deleted_share(None, keys, &versions)) as u64
+            } else {
+                0
+            };
             let others = tombstones.estimate_deleted_rows(keys, &versions, (*rows, self.state.relation(*suid).len()));
-            Some(ids.saturating_add(others).min(*rows))
+            Some(in_ranges.saturating_add(others).min(*rows))
         };
         run.header.relations.iter().filter_map(estimate_relation).sum()
     }

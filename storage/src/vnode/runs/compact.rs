@@ -13,10 +13,12 @@ use model::replication::pair::{Direction, HashRange};
 use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
+use crate::vnode::erase::reclaim_metadata;
 use crate::vnode::keys::{bucket_range, is_plain_bucket};
 use crate::vnode::read::layers::VersionGaps;
 use crate::vnode::runs::choice::CompactionChoice;
 use crate::vnode::runs::compaction::Compaction;
+use crate::vnode::runs::dead_rows::count_dead_rows;
 use crate::vnode::runs::headers::preload_headers;
 use crate::vnode::runs::rate_limit::URGENT_PERCENT;
 use crate::vnode::runs::reservations::{Claim, StopSignal};
@@ -70,6 +72,7 @@ impl Vnode {
         requester.check_running(self)?;
         // The compaction may need the disk space of replaced runs.
         self.remove_needless_runs()?;
+        self.halt_on_error(reclaim_metadata(self).and_then(|()| count_dead_rows(self)))?;
         let Some(job) = self.reserve_due_runs(bytes_max) else { return Ok(None) };
         let bytes = job.live_bytes;
         self.run_job(job, requester).map(|()| Some(bytes))
@@ -344,7 +347,9 @@ impl Vnode {
         self.inner.write().rounds += 1;
         let is_wanted = {
             let inner = self.inner.read();
-            !inner.retired.is_empty() || inner.pick_due(&self.options, u64::MAX).is_some()
+            !inner.retired.is_empty()
+                || inner.list_uncounted_runs().next().is_some()
+                || inner.pick_due(&self.options, u64::MAX).is_some()
         };
         if is_wanted {
             self.env.scheduler().request_compaction(self.work_handle());

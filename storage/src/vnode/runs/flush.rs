@@ -136,6 +136,9 @@ impl Vnode {
             let inner = &mut *inner;
             for run in runs {
                 inner.touched.insert(run.bucket, inner.rounds);
+                if frozen.memtable.bulk_updates.keys().any(|suid| run.has_relation(*suid)) {
+                    inner.updated.insert(run.bucket, inner.rounds);
+                }
                 inner.add_run(run);
             }
             inner.drop_obsolete_tombstones();
@@ -152,7 +155,8 @@ impl Vnode {
     /// Makes the memtable read-only and starts a new one. Returns `None` if there is nothing to flush.
     fn freeze(&self) -> Option<FrozenMemtable> {
         let mut inner = self.inner.write();
-        if inner.state.applied == self.durable() && !inner.state.cold.is_dirty() {
+        if inner.state.applied == self.durable() && !inner.state.cold.is_dirty() && !inner.state.has_deletes_to_flush()
+        {
             return None;
         }
 

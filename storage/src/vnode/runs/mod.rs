@@ -4,6 +4,7 @@
 pub(crate) mod choice;
 pub(crate) mod compact;
 pub(crate) mod compaction;
+mod dead_rows;
 pub(crate) mod flush;
 pub(crate) mod header_cache;
 pub(crate) mod headers;

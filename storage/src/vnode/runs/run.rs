@@ -200,6 +200,8 @@ pub(crate) struct Run {
     pub(crate) cache_id: CacheId,
     /// The number of lookups by key that have searched the blocks without an index.
     pub(crate) unindexed_lookups: AtomicUsize,
+    /// The last count of the rows that range deletes and dropped tables have left in the run.
+    pub(super) dead_rows: Mutex<Option<super::dead_rows::DeadRows>>,
     place: String,
     /// The ids of the series with rows in this run, loaded at first use so that scans of other series can skip the run.
     /// It holds `None` if the header cache's memory budget had no room for them.
@@ -267,6 +269,7 @@ impl Run {
             cache: Arc::clone(cache),
             cache_id: cache.allocate_id(),
             unindexed_lookups: AtomicUsize::new(0),
+            dead_rows: Mutex::default(),
             place,
             series: OnceLock::new(),
             columns: Mutex::default(),

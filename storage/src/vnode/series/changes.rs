@@ -63,13 +63,41 @@ impl SeriesRegistry {
         SeriesChanges { key: self.index.key, records, rewritten, shrunk, retired }
     }
 
-    /// Chooses the parts with the most tables in memory, and then those whose pages are mostly dropped tables.
+    /// Starts or stops rewriting the present pages that have dropped tables or former tags.
+    pub(crate) fn set_erasing(&mut self, is_erasing: bool) {
+        self.erase_below = if is_erasing { self.next_page } else { 0 };
+    }
+
+    fn must_erase(&self, part: &SeriesPart) -> bool {
+        let current_tables = part.sids.len() - part.resident.len();
+        part.page.as_ref().is_some_and(|page| page.id < self.erase_below && current_tables < page.sids.len())
+    }
+
+    /// Returns whether [`Self::set_erasing`] has left work for a flush.
+    pub(crate) fn has_pages_to_erase(&self) -> bool {
+        self.erase_below > 0 && self.relations.values().flat_map(|list| list.parts()).any(|part| self.must_erase(part))
+    }
+
+    /// Returns whether the next flush deletes a page.
+    pub(crate) fn has_unused_pages(&self) -> bool {
+        self.retired.iter().any(|page| Arc::strong_count(page) == 1)
+    }
+
+    /// Returns whether a scan keeps a page that no table needs.
+    pub(crate) fn has_held_pages(&self) -> bool {
+        self.retired.iter().any(|page| Arc::strong_count(page) > 1)
+    }
+
+    /// Chooses the parts that must be erased, those with the most tables in memory, and then those whose pages are
+    /// mostly dropped tables.
     fn choose_parts(&self, resident_min: usize) -> Vec<Arc<SeriesPart>> {
         let is_sparse =
             |part: &SeriesPart| part.page.as_ref().is_some_and(|page| part.sids.len() * 3 < page.sids.len());
         let parts = self.relations.values().flat_map(|list| list.parts());
-        let mut parts: Vec<_> = parts.filter(|part| part.resident.len() >= resident_min || is_sparse(part)).collect();
-        parts.sort_by_key(|part| std::cmp::Reverse(part.resident.len()));
+        let mut parts: Vec<_> = parts
+            .filter(|part| part.resident.len() >= resident_min || is_sparse(part) || self.must_erase(part))
+            .collect();
+        parts.sort_by_key(|part| std::cmp::Reverse((self.must_erase(part), part.resident.len())));
         let mut tables = 0;
         let fits = |part: &&Arc<SeriesPart>| {
             tables += part.sids.len();

@@ -30,6 +30,8 @@ pub(crate) struct SeriesRegistry {
     /// The pages that no table needs any more. A flush deletes them once no scan does either.
     pub(super) retired: Vec<Arc<Page>>,
     pub(super) next_page: u64,
+    /// A page with a lower id is rewritten if it has a dropped table, or an older state of a table.
+    pub(super) erase_below: u64,
 }
 
 impl SeriesRegistry {

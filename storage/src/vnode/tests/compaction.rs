@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use model::command::{Operation, Target};
+use model::command::{Chunk, Operation, Target};
 use model::scan::{Order, ScanRequest};
 use model::schema::{Compression, RelationKind};
+use model::write::Keys;
 use model::{ColumnId, Suid, TimeRange};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -13,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 use crate::halt::Halt;
 use crate::vnode::runs::policy;
 use crate::vnode::tests::concurrency::{entry, position};
-use crate::vnode::tests::{Cell, chunk, creation, lines, options, relation, request};
+use crate::vnode::tests::{Cell, TestVnode, chunk, columns, creation, lines, options, relation, request};
 use crate::vnode::{Compaction, EnvOptions, StorageEnv, Vnode, VnodeOptions, WriteStats};
 
 const SUID: u32 = 7;
@@ -192,9 +193,9 @@ fn deletes_drops_and_expiry_free_the_disk() {
     // The space of a dropped super table is freed without COMPACT.
     bench.apply(Operation::DropRelation { suid: Suid(8) });
     bench.vnode.run_due_compactions().expect("not yet: the drop is not on disk");
-    assert!(bytes(&dir) > deleted * 9 / 10 && bench.vnode.has_unflushed_deletes());
+    assert!(bytes(&dir) > deleted * 9 / 10 && bench.vnode.needs_early_flush());
     bench.flush();
-    assert!(!bench.vnode.has_unflushed_deletes());
+    assert!(!bench.vnode.needs_early_flush());
     assert!(bench.vnode.run_due_compactions().expect("merge") > 0);
     let dropped = bytes(&dir);
     assert!(dropped < full * 4 / 10, "{dropped} of {full} bytes");
@@ -345,4 +346,45 @@ fn column_compression_options_are_applied() {
     assert!((81_920..83_000).contains(&sizes[0]), "{sizes:?}");
     assert!(sizes[1] < 600, "{sizes:?}");
     assert!((16_384..17_500).contains(&sizes[2]), "{sizes:?}");
+}
+
+#[test]
+fn a_backfill_is_flushed_early_and_merged_once_it_has_ended() {
+    let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
+    let to_table = || vec![Target::Create(creation("t", 0).into())];
+    let rows = |count: usize| vec![[Cell::Int(1), Cell::Null, Cell::Null]; count];
+    let update = |ids: std::ops::Range<i64>| {
+        let values = rows(ids.clone().count());
+        vec![chunk(SUID, to_table(), Vec::new(), ids.collect(), &values)]
+    };
+    let count_merges = |bench: &TestVnode, rounds: usize| {
+        bench.vnode().flush().unwrap();
+        (0..rounds).for_each(|_| bench.vnode().schedule_compactions());
+        bench.vnode().run_due_compactions().unwrap()
+    };
+    let insert = || {
+        let keys = Keys::Assigned(2000);
+        let columns = columns(&rows(2000));
+        vec![Operation::Write(Chunk {
+            suid: Suid(SUID),
+            version: 1,
+            targets: to_table(),
+            ordinals: Vec::new(),
+            keys,
+            columns,
+        })]
+    };
+
+    for _ in 0..2 {
+        bench.apply(insert());
+        assert!(!bench.vnode().needs_early_flush());
+        assert_eq!(count_merges(&bench, 20), 0, "new rows are no updates");
+    }
+    bench.vnode().compact().unwrap();
+
+    bench.apply(update(1..1100));
+    assert!(bench.vnode().needs_early_flush());
+    assert_eq!((count_merges(&bench, 10), count_merges(&bench, 10)), (0, 1));
+    bench.apply(update(1..900));
+    assert_eq!(count_merges(&bench, 20), 0, "less than a quarter is updated");
 }

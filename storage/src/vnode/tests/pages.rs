@@ -205,3 +205,26 @@ fn expired_and_empty_tables_are_found_in_pages() {
     bench.apply(write("t2"));
     assert_eq!(bench.vnode().confirm_expired_tables(&empty_before(2000), &names).unwrap(), [(Suid(1), "t3".into())]);
 }
+
+#[test]
+fn erasing_rewrites_the_pages_with_dropped_tables() {
+    let has_name = |vnode: &Vnode, name: &str| {
+        let mut values = list_keys(vnode, b"SZ").into_iter().map(|key| vnode.store.get_meta(&key).unwrap().unwrap());
+        values.any(|value| String::from_utf8_lossy(&value).contains(name))
+    };
+    let mut bench = start();
+    bench.apply(create(1, 1000..1200));
+    flush(&mut bench);
+    let scan = bench.vnode().scan(request_tags(1)).unwrap();
+    bench.apply(vec![Operation::DropTables { suid: Suid(1), names: vec!["t1100".into()] }]);
+    bench.vnode().compact().unwrap();
+    assert!(has_name(bench.vnode(), "t1100"));
+
+    let erase = || crate::vnode::erase_remains(bench.vnode(), std::time::Instant::now()).unwrap();
+    assert_eq!(erase(), Some(crate::vnode::Holder::Reader));
+    assert_eq!(scan.map(|batch| batch.unwrap().num_rows()).sum::<usize>(), 200);
+    assert_eq!(erase(), None);
+    assert!(!has_name(bench.vnode(), "t1100") && has_name(bench.vnode(), "t1101"));
+    bench.reopen();
+    assert_eq!(bench.scan(request_tags(1)).len(), 199);
+}

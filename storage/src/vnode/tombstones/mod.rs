@@ -189,6 +189,21 @@ impl Tombstones {
         self.ranges.count_deleted_keys(range, versions)
     }
 
+    /// Returns the share of `range` that range deletes with these versions cover in one series, or in all for `None`.
+    pub(crate) fn measure_deleted_share(
+        &self,
+        sid: Option<u32>,
+        range: TimeRange,
+        versions: &RangeInclusive<u64>,
+    ) -> f64 {
+        self.ranges.measure_share(sid, range, versions)
+    }
+
+    /// Returns the keys and the oldest version of each flushed list of deleted rows.
+    pub(crate) fn summarize_flushed_lists(&self) -> impl Iterator<Item = (TimeRange, u64)> {
+        self.flushed.iter().map(|list| (list.summary.keys, list.summary.version_min))
+    }
+
     /// Estimates how many of `rows` rows of `tables` series in `range` are hidden by flushed deletes of single rows or
     /// single series with these versions.
     pub(crate) fn estimate_deleted_rows(

@@ -51,6 +51,12 @@ impl DeletedRanges {
         self.find_overlapping(range).any(|(_, at)| version < *at)
     }
 
+    /// Returns the share of `keys` that the deletes with these versions cover.
+    fn measure_share(&self, keys: TimeRange, versions: &RangeInclusive<u64>) -> f64 {
+        let deleted = self.find_overlapping(keys).filter(|(_, at)| versions.contains(at));
+        deleted.map(|(range, _)| measure_overlap(keys.min..=keys.max, range.min..=range.max)).sum::<f64>().min(1.0)
+    }
+
     fn insert(&mut self, range: TimeRange, version: u64, replaces: u64) {
         let is_replaced =
             |(old, at): &(TimeRange, u64)| range.min <= old.min && old.max <= range.max && *at <= replaces;
@@ -120,11 +126,13 @@ impl RangeDeletes {
 
     /// Returns how many whole series the deletes of single series with these versions amount to, within `keys`.
     pub(super) fn count_deleted_series(&self, keys: TimeRange, versions: &RangeInclusive<u64>) -> f64 {
-        let measure_series = |list: &DeletedRanges| {
-            let deleted = list.find_overlapping(keys).filter(|(_, at)| versions.contains(at));
-            deleted.map(|(range, _)| measure_overlap(keys.min..=keys.max, range.min..=range.max)).sum::<f64>().min(1.0)
-        };
-        self.series.values().map(measure_series).sum()
+        self.series.values().map(|list| list.measure_share(keys, versions)).sum()
+    }
+
+    /// Does the work of [`Tombstones::measure_deleted_share`](super::Tombstones::measure_deleted_share).
+    pub(super) fn measure_share(&self, sid: Option<u32>, keys: TimeRange, versions: &RangeInclusive<u64>) -> f64 {
+        let lists = sid.and_then(|sid| self.series.get(&sid)).into_iter().chain([&self.all]);
+        lists.map(|list| list.measure_share(keys, versions)).sum::<f64>().min(1.0)
     }
 
     /// Returns the number of series that have range deletes of their own.

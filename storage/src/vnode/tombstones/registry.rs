@@ -31,7 +31,8 @@ pub(crate) struct TombstoneUsers {
 }
 
 impl TombstoneUsers {
-    pub(super) fn need(&self, range: TimeRange, version: u64) -> bool {
+    /// Returns whether a tombstone with this range and version is needed.
+    pub(crate) fn need(&self, range: TimeRange, version: u64) -> bool {
         self.horizon < version || self.runs.iter().any(|(keys, applied)| *applied < version && keys.overlaps(range))
     }
 
@@ -57,7 +58,17 @@ impl TombstoneRegistry {
 
     /// Returns whether the next flush has anything to write.
     pub(crate) fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
+        !self.changed.is_empty() || self.retired.iter().any(|list| Arc::strong_count(list) == 1)
+    }
+
+    /// Returns whether a scan keeps a list that is no longer needed.
+    pub(crate) fn has_held_lists(&self) -> bool {
+        self.retired.iter().any(|list| Arc::strong_count(list) > 1)
+    }
+
+    /// Makes the next flush leave out those deleted rows in memory that nobody needs.
+    pub(crate) fn mark_all_changed(&mut self) {
+        self.changed.extend(self.relations.keys());
     }
 
     pub(super) fn edit(&mut self, suid: Suid) -> &mut Tombstones {

@@ -123,6 +123,12 @@ impl Watchers {
         self.by_id.is_empty()
     }
 
+    /// Returns whether a watcher has yet to process a dropped table or former tags.
+    pub(crate) fn has_former_tables(&self) -> bool {
+        let mut changes = self.by_id.values().flat_map(|watcher| [&watcher.pending, &*watcher.taken]);
+        changes.any(|changes| !changes.former_tables.is_empty())
+    }
+
     /// Returns a copy to flush, if anything has changed.
     pub(crate) fn take_changes(&mut self) -> Option<Self> {
         std::mem::take(&mut self.is_dirty).then(|| self.clone())

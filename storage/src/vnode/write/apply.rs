@@ -410,6 +410,9 @@ impl Inner {
                 state.watchers.record_rows(suid, &chunk);
                 state.admit_rows(suid, &chunk);
                 let active: &mut Memtable = &mut self.active;
+                if state.row_ids.contains_key(&suid) {
+                    active.count_bulk_updates(suid, &chunk);
+                }
                 active.push(suid, *chunk, options.precision, state.pairing.is_some());
             }
             Step::DropTable(sid) => {

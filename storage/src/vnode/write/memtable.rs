@@ -460,6 +460,8 @@ pub(crate) struct Memtable {
     pub(crate) bytes: usize,
     /// The part of `bytes` that the tombstones of deleted rows take.
     pub(crate) tombstone_bytes: usize,
+    /// The number of rows that large batches have updated in each plain table.
+    pub(crate) bulk_updates: BTreeMap<Suid, usize>,
 }
 
 impl Memtable {
@@ -467,6 +469,20 @@ impl Memtable {
     pub(crate) fn add_tombstones(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.tombstone_bytes += bytes;
+    }
+
+    /// Counts the rows of a plain table that are about to be pushed, if they are a large batch of updates.
+    pub(crate) fn count_bulk_updates(&mut self, suid: Suid, chunk: &MemChunk) {
+        const BATCH_ROWS_MIN: usize = 64;
+        if !chunk.has_only_inserts && chunk.rows() >= BATCH_ROWS_MIN {
+            *self.bulk_updates.entry(suid).or_default() += chunk.rows();
+        }
+    }
+
+    /// Returns whether the updates can fill a block, which scans must merge until it is flushed and compacted.
+    pub(crate) fn has_many_updates(&self) -> bool {
+        const UPDATES_MIN: usize = 1024;
+        self.bulk_updates.values().any(|rows| *rows >= UPDATES_MIN)
     }
 
     /// Adds a chunk to a relation, and concatenates small chunks once enough of them have accumulated.

@@ -30,6 +30,7 @@ mod topic;
 mod type_names;
 pub(super) mod types;
 mod user;
+mod vacuum;
 
 use model::Result;
 use sqlparser::tokenizer::Token;
@@ -122,6 +123,7 @@ fn dispatch_statement(cursor: &mut Cursor<'_>) -> Result<Statement> {
         "EXECUTE" => session::execute(cursor),
         "DEALLOCATE" => session::deallocate(cursor),
         "DISCARD" => session::discard(cursor),
+        "VACUUM" => vacuum::vacuum(cursor),
         other => unimplemented_statement(cursor, other),
     }
 }
@@ -237,7 +239,6 @@ fn cluster_table(cursor: &mut Cursor<'_>) -> Result<crate::statement::TableName>
 fn unimplemented_statement(cursor: &mut Cursor<'_>, word: &str) -> Result<Statement> {
     let statement = match word {
         "CHECKPOINT" => Statement::Accepted("CHECKPOINT"),
-        "VACUUM" => Statement::Other(UnimplementedStatement::Accept("VACUUM")),
         "ANALYZE" | "ANALYSE" => Statement::Other(UnimplementedStatement::Accept("ANALYZE")),
         "REINDEX" => Statement::Other(UnimplementedStatement::Accept("REINDEX")),
         "CLUSTER" => cluster_table(cursor)
