@@ -13,7 +13,8 @@ async fn start_with_hits(rows: usize) -> (Server, Client) {
     let server = Server::start_temporary(&options).await;
     let client = server.connect("postgres").await;
     let table = format!(
-        "CREATE TABLE hits AS SELECT g AS id, g / 12000 AS day, repeat(md5(n::text), 10) AS client, nullif(g % 1000, 0) AS path
+        "CREATE TABLE hits AS SELECT g AS id, g / 12000 AS day,
+             repeat(md5(n::text), 10) AS client, nullif(g % 1000, 0) AS path
          FROM (SELECT g, g % 10000 AS n FROM generate_series(0, {rows} - 1) g) s"
     );
     run(&client, &table).await;
