@@ -69,10 +69,12 @@ impl AggregateUDFImpl for DistinctValues {
 pub(super) struct ValueSets {
     data_type: DataType,
     values: Box<dyn GroupValues>,
-    /// For each value, the first group that had it. Most values have no other.
-    first_groups: Vec<Option<u32>>,
-    /// The remaining pairs of a group and a value.
-    other_members: HashSet<(u32, u32)>,
+    /// The group and the value of each member, in the order of their arrival.
+    pairs: Vec<(u32, u32)>,
+    /// For each value, the highest group that has it. This finds all duplicates if rows come group by group.
+    highest_groups: Vec<Option<u32>>,
+    /// The first of the `pairs`. It catches up only when a value returns to a lower group.
+    index: HashSet<(u32, u32)>,
     /// The estimated size of the values of all members, without sharing.
     member_bytes: usize,
     group_count: usize,
@@ -81,7 +83,7 @@ pub(super) struct ValueSets {
 /// The contents of [`ValueSets`].
 pub(super) struct Members {
     pub(super) values: ArrayRef,
-    /// The group of each member and its position in `values`, in ascending order.
+    /// The group of each member and its position in `values`, ordered by group.
     pub(super) pairs: Vec<(u32, u32)>,
 }
 
@@ -98,8 +100,9 @@ impl ValueSets {
         Ok(Self {
             data_type: data_type.clone(),
             values: new_group_values(schema, &GroupOrdering::None)?,
-            first_groups: Vec::new(),
-            other_members: HashSet::new(),
+            pairs: Vec::new(),
+            highest_groups: Vec::new(),
+            index: HashSet::new(),
             member_bytes: 0,
             group_count: 0,
         })
@@ -107,7 +110,7 @@ impl ValueSets {
 
     /// Returns the number of members in all sets.
     pub(super) fn count_members(&self) -> usize {
-        self.first_groups.len() + self.other_members.len()
+        self.pairs.len()
     }
 
     /// Adds each value to the set of its group. None may be NULL.
@@ -118,11 +121,22 @@ impl ValueSets {
         let old_count = self.count_members();
         let mut numbers = Vec::with_capacity(values.len());
         self.values.intern(std::slice::from_ref(values), &mut numbers)?;
-        self.first_groups.resize(self.values.len(), None);
+        self.highest_groups.resize(self.values.len(), None);
         for (group, number) in groups.zip(numbers) {
-            if *self.first_groups[number].get_or_insert(group as u32) != group as u32 {
-                self.other_members.insert((group as u32, number as u32));
+            let pair = (group as u32, number as u32);
+            match self.highest_groups[number] {
+                Some(highest) if highest == pair.0 => continue,
+                Some(highest) if highest > pair.0 => {
+                    if self.index.len() < self.pairs.len() {
+                        self.index.extend(self.pairs[self.index.len()..].iter().copied());
+                    }
+                    if !self.index.insert(pair) {
+                        continue;
+                    }
+                }
+                _ => self.highest_groups[number] = Some(pair.0),
             }
+            self.pairs.push(pair);
         }
         self.member_bytes += (self.count_members() - old_count) * value_bytes;
         Ok(())
@@ -134,9 +148,8 @@ impl ValueSets {
         if old.values.is_empty() {
             return Ok(Members { values: new_empty_array(&old.data_type), pairs: Vec::new() });
         }
-        let mut pairs: Vec<_> = old.first_groups.into_iter().flatten().zip(0..).chain(old.other_members).collect();
-        pairs.sort_unstable();
-        Ok(Members { values: old.values.emit(EmitTo::All)?.swap_remove(0), pairs })
+        old.pairs.sort_by_key(|(group, _)| *group);
+        Ok(Members { values: old.values.emit(EmitTo::All)?.swap_remove(0), pairs: old.pairs })
     }
 
     fn build_lists(&self, values: ArrayRef, lengths: impl IntoIterator<Item = usize>) -> Result<Vec<ArrayRef>> {
