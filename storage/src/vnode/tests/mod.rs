@@ -242,6 +242,10 @@ impl TestVnode {
             self.env.release_open_reads(directory.path());
         }
         assert_eq!(std::fs::read_dir(directory.path()).expect("a directory").count(), 0);
+        // Which other rows an inexact filter lets pass depends on where they are stored. The caller checks the matches.
+        if matches!(&request, ScanRequest::Rows(request) if !request.filters.is_empty()) {
+            return rows;
+        }
         let is_unordered = matches!(&request, ScanRequest::Rows(request) if request.order == Order::Any);
         let mut expected = self.scan(request);
         if is_unordered {
