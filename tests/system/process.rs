@@ -133,7 +133,8 @@ async fn the_service_manager_is_told_when_a_dnode_only_waits_for_others() {
     let manager = tokio::net::UnixDatagram::bind(&path).unwrap();
     let receive = async || {
         let mut message = [0; 4096];
-        let length = manager.recv(&mut message).await.unwrap();
+        let received = tokio::time::timeout(std::time::Duration::from_secs(60), manager.recv(&mut message)).await;
+        let length = received.expect("a notification").unwrap();
         String::from_utf8_lossy(&message[..length]).into_owned()
     };
 

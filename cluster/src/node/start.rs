@@ -209,11 +209,7 @@ impl Node {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
             let why = self.router.no_leader_error(VgroupId::MNODE).await.to_string();
-            if self.context.catalog().dnodes.len() > 1 {
-                waiting.set_awaited_peers(why)
-            } else {
-                waiting.set_reason(why)
-            }
+            if self.context.mnode.is_sole_voter() { waiting.set_reason(why) } else { waiting.set_awaited_peers(why) }
         }
     }
 
