@@ -58,7 +58,9 @@ impl SequenceBinder<'_> {
         let default = default.map(|text| super::binding::bind_default(self.context, &text, column_type)).transpose()?;
         self.table.columns[self.at].default.clone_from(&default);
         let Some(default) = default else { return Ok(()) };
-        let own: Vec<_> = Arc::new(self.table.clone()).sequences().map(|sequence| sequence.name).collect();
+        // The defaults of this column and of later ones are not bound yet, and may only look like a SERIAL's.
+        let earlier = self.table.columns[..self.at].iter().filter_map(|column| self.table.sequence_of(column));
+        let own: Vec<_> = earlier.map(|definition| self.to_sequence(definition).name).collect();
         let bound = bind_sequences(self.context, self.database, self.table.schema_name(), &own, &default)?;
         self.table.columns[self.at].default = Some(bound);
         Ok(())
