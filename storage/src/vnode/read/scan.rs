@@ -249,6 +249,8 @@ pub(in crate::vnode) struct RowsScan {
     steps: ScanSteps,
     /// The step that `merge` reads.
     current: Arc<ScanSpec>,
+    /// Whether the last batch was empty, so that `merge` may not have passed a key yet.
+    is_searching: bool,
     order: Order,
     filters: Vec<ColumnFilter>,
     /// The merge that yields the rows of the series and time range being read, which are one part of the whole scan.
@@ -348,6 +350,7 @@ impl RowsScan {
         Self {
             steps: ScanSteps::new(prepared.series.clone(), request.range, request.order),
             current: Arc::clone(&spec),
+            is_searching: false,
             order: request.order,
             filters,
             merge: None,
@@ -420,6 +423,7 @@ impl RowsScan {
 
         self.left -= picks.rows;
         self.batches += 1;
+        self.is_searching = picks.rows == 0;
 
         // A cursor may now stay open for hours, so release the runs that were already read. That takes time for each
         // remaining run, so do it at doubling intervals.
@@ -440,6 +444,8 @@ impl RowsScan {
     /// two keys, and must first return another batch.
     pub(in crate::vnode) fn suspend(&mut self) -> bool {
         let rest = match &mut self.merge {
+            // A new merge would repeat the search, and a scan that is suspended after each batch would never end.
+            Some(_) if self.is_searching => MergeRest::Unknown,
             Some(Merge::Series(merge)) => merge.find_rest(),
             Some(Merge::Time(merge)) => merge.find_rest(),
             None => MergeRest::Nothing,
