@@ -67,7 +67,7 @@ async fn errors_and_commands_guide_a_newcomer() {
         ("CREATE STABLE t (ts timestamp, v int)", "needs TAGS"),
         ("SELECT avg(v) FROM r GROUP BY time(5m)", "INTERVAL(5m)"),
         ("CREATE STREAM o INTO o AS SELECT _wstart, count(*) FROM s INTERVAL(1h)", "this stream cannot read a hyper"),
-        ("SELECT now() - 500ms", "500a"),
+        ("SELECT now() - 500msec", "500a"),
         ("SELECT avg(v) FROM r SAMPLE BY 1h", "INTERVAL(1h)"),
         ("SELECT ts, avg(v) FROM r INTERVAL(1d)", "_wstart"),
         ("SELECT tbname FROM r", "kind = 'series'"),

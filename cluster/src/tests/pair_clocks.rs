@@ -132,10 +132,11 @@ impl Pair {
     /// Restarts the first cluster with its clock `ahead_ms` ahead.
     async fn restart(&mut self, ahead_ms: i64) {
         let node = self.nodes.remove(0);
-        let stopped = Arc::downgrade(&node.context);
+        let lock = std::fs::File::open(node.context.settings.data_dir.join("lock")).expect("the lock file exists");
         *self.machines[0].node.lock() = Weak::new();
         stop(node).await;
-        wait_until("the other cluster has let go of it", async || stopped.strong_count() == 0).await;
+        wait_until("the other cluster has let go of it", async || lock.try_lock().is_ok()).await;
+        drop(lock);
         self.machines[0].ahead_ms.store(ahead_ms, Ordering::Relaxed);
         let node = self.start(0).await;
         self.nodes.insert(0, node);
