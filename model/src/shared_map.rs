@@ -165,7 +165,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (start, end) = (range.start_bound(), range.end_bound());
+        let start = range.start_bound();
+        let end = range.end_bound();
         let locate = |bound: Bound<&Q>, unbounded: usize| match bound {
             Bound::Included(key) | Bound::Excluded(key) => self.locate::<Q>(key),
             Bound::Unbounded => unbounded,
@@ -253,7 +254,8 @@ pub(crate) fn compare_entries<'a, K: Ord, V, I: Iterator<Item = (&'a K, &'a V)>>
     new: I,
     is_same: impl Fn(&V, &V) -> bool,
 ) -> Vec<Difference<'a, K, V>> {
-    let (mut old, mut new) = (old.peekable(), new.peekable());
+    let mut old = old.peekable();
+    let mut new = new.peekable();
     let mut differences = Vec::new();
     loop {
         let key: &'a K = match (old.peek().copied(), new.peek().copied()) {
@@ -405,7 +407,8 @@ mod tests {
         let mut map = SharedMap::<u32, u32>::new();
         let mut expected = BTreeMap::<u32, u32>::new();
         for round in 0..200 {
-            let (copy, copied) = (map.clone(), expected.clone());
+            let copy = map.clone();
+            let copied = expected.clone();
             for step in round * 20..round * 20 + round % 20 {
                 let key = draw("key", step);
                 if step % 4 == 0 {

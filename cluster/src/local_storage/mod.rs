@@ -102,7 +102,8 @@ impl LocalStorage {
         while self.context.sleep_unless_stopping(if has_reads { storage::vnode::READ_GRACE } else { pause }).await {
             has_reads = !self.env.open_reads().is_empty();
             if has_reads {
-                let (env, directory) = (Arc::clone(&self.env), self.context.settings.data_dir.join("temp"));
+                let env = Arc::clone(&self.env);
+                let directory = self.context.settings.data_dir.join("temp");
                 let work = crate::world::run_blocking(move || env.limit_open_reads(&directory));
                 if let Some(Err(error)) = self.context.unless_stopping(work).await {
                     tracing::warn!(%error, "could not limit the memory of open scans");

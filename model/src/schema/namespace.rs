@@ -74,6 +74,12 @@ impl Database {
         self.relations.group(group).filter(|relation| relation.is_table() && !relation.is_hidden())
     }
 
+    /// Returns the views, followed by the queries of the tables that a refresh fills.
+    pub fn all_views(&self) -> impl Iterator<Item = Arc<View>> {
+        let materialized = self.tables_of(RelationGroup::Materialized).filter_map(|table| table.as_view());
+        self.views.values().cloned().chain(materialized)
+    }
+
     /// Returns the records of all schemas except `public`, which has none.
     pub fn schemas(&self) -> impl Iterator<Item = &Arc<Relation>> {
         self.relations.group(RelationGroup::Schemas).filter(|relation| !relation.is_hidden())

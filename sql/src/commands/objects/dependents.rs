@@ -188,9 +188,7 @@ impl DatabaseDrop {
         let mut newly_dropped = self.names.clone();
         while !newly_dropped.is_empty() {
             let mut cascaded = BTreeMap::new();
-            let materialized = self.database.tables_of(RelationGroup::Materialized).filter_map(|table| table.as_view());
-            let views = self.database.views.values().cloned().chain(materialized);
-            for view in views.filter(|view| !self.names.contains_key(&view.name)) {
+            for view in self.database.all_views().filter(|view| !self.names.contains_key(&view.name)) {
                 let Some(name) = find_source(&self.database, &view, &newly_dropped) else { continue };
                 let source = format!("{} {name}", newly_dropped[&name]);
                 let dependent = format!("view {}", view.name);

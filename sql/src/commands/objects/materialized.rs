@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::access::Object;
-use model::catalog::relations::RelationEdit;
+use model::catalog::relations::{RelationEdit, RelationGroup};
 use model::catalog::{Database, View};
 use model::chunk::HypertableOptions;
 use model::lock::LockMode;
@@ -96,7 +96,7 @@ async fn exclude_retention(
     query: &str,
 ) -> Result<()> {
     let view = View { suid: Suid::NEW, name: name.to_owned(), query: query.to_owned(), created_ms: 0 };
-    let hypertables = database.tables().filter(|table| table.hypertable().is_some());
+    let hypertables = database.tables_of(RelationGroup::Hypertables);
     let sources = hypertables.filter(|table| reads_table(database, &view, &table.name));
     for source in sources.filter_map(|table| PlainTable::new(database, table)).collect::<Vec<_>>() {
         context.locks.exclude_retention(&source).await?;

@@ -3,7 +3,7 @@
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::Database;
 use model::catalog::View;
-use model::catalog::relations::{RelationEdit, RelationGroup};
+use model::catalog::relations::RelationEdit;
 use model::schema::Relation;
 use model::schema::namespace::{PUBLIC, is_temporary_schema, split_name, stored_name};
 use model::schema::property::Property;
@@ -86,12 +86,7 @@ pub(super) async fn alter(context: &mut StatementContext, name: &str, action: Ob
         rename_relation(&mut edit, relation, stored_name(&new, relation.local_name()).into_owned());
     }
     let names_database = context.plane().catalog().database(name).is_some();
-    for view in database
-        .views
-        .values()
-        .cloned()
-        .chain(database.tables_of(RelationGroup::Materialized).filter_map(|table| table.as_view()))
-    {
+    for view in database.all_views() {
         let query = qualify_tables(&view.query, |parts| match parts {
             [schema, _] if schema == name => Some(vec![new.clone()]),
             [qualifier, schema, _] if *qualifier == database.name && schema == name => Some(vec![new.clone()]),

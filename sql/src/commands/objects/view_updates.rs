@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use model::catalog::relations::RelationEdit;
-use model::catalog::relations::RelationGroup;
 use model::catalog::{CatalogChange, Database, RelationChange, View};
 use model::schema::namespace::{is_temporary_schema, split_name};
 use model::schema::{Column, Relation, RelationKind};
@@ -266,15 +265,10 @@ impl ViewUpdate {
 fn list_candidates(catalog: &Catalog, database: &Database, name: Option<&str>) -> Vec<(Arc<Database>, Arc<View>)> {
     let mut candidates = Vec::new();
     for owner in catalog.databases.values() {
-        let views = owner
-            .views
-            .values()
-            .cloned()
-            .chain(owner.tables_of(RelationGroup::Materialized).filter_map(|table| table.as_view()))
-            .filter(|view| {
-                (owner.id == database.id || may_contain_name(view, &database.name))
-                    && name.is_none_or(|name| may_contain_name(view, name))
-            });
+        let views = owner.all_views().filter(|view| {
+            (owner.id == database.id || may_contain_name(view, &database.name))
+                && name.is_none_or(|name| may_contain_name(view, name))
+        });
         candidates.extend(views.map(|view| (Arc::clone(owner), view)));
     }
     candidates

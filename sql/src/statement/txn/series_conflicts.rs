@@ -27,7 +27,7 @@ const TABLES_PER_LOOKUP: usize = 20_000;
 /// Rows of a time series, chosen by table and time.
 type Selection = (Suid, Tables, TimeRange);
 
-/// What the buffered writes assume about the stored time series.
+/// The state of the stored time series on which the buffered writes rely.
 #[derive(Default)]
 pub(crate) struct SeriesAssumptions {
     /// The uid of each written child table, by super table and name.

@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use model::catalog::relations::RelationEdit;
-use model::catalog::relations::RelationGroup;
+use model::catalog::relations::{RelationEdit, RelationGroup};
 use model::catalog::{CatalogChange, RelationChange, View};
 use model::schema::{Relation, RelationKind, Table};
 use model::write::{Change, Tables, WriteBatch};

@@ -107,7 +107,8 @@ pub(crate) fn add_namespaces(context: &CatalogContext, rows: &mut RowsBuilder) {
 /// Generates `pg_description`.
 pub(crate) fn add_descriptions(context: &CatalogContext, rows: &mut RowsBuilder) {
     let objects = context.database_objects();
-    let (classes, constraints) = (objects.select_classes(rows), objects.select_constraints(rows));
+    let classes = objects.select_classes(rows);
+    let constraints = objects.select_constraints(rows);
     let mut add = |catalog: u32, oid: u32, number: i16, text: Option<&String>| {
         let Some(text) = text else { return };
         rows.add([

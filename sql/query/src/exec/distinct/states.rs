@@ -299,7 +299,7 @@ impl StateReader {
 #[derive(Clone)]
 struct Part {
     call: usize,
-    /// How often the values have been divided.
+    /// The number of times that the values have been divided.
     level: u64,
     spills: SpillManager,
     files: Vec<Arc<dyn SpillFile>>,
