@@ -25,6 +25,8 @@ const PLAIN: &str = r#"
         0.0000000000000000001, '-Infinity',
         '{1,NULL}', '{"a,b","","NULL"}', 'éé');
     INSERT INTO p (v) VALUES (NULL), (NULL);
+    CREATE TYPE "Mood" AS ENUM ('a', 'b'); CREATE TABLE moods (m "Mood", "M 2" "Mood" NOT NULL DEFAULT 'b');
+    INSERT INTO moods (m) VALUES ('a');
     CREATE TABLE single (s TEXT); INSERT INTO single VALUES (NULL), (''), ('\.'), (' ');
     CREATE TABLE normal (ts TIMESTAMP, v INT) WITH (kind = 'series'); INSERT INTO normal VALUES ('2026-01-01', 1);
     CREATE STABLE j (ts TIMESTAMP, v INT) TAGS (info JSON);
@@ -47,7 +49,8 @@ async fn every_type_survives_a_round_trip() {
     let fixture = ImportFixture::start().await;
     fixture.query(&format!("{SERIES}; {PLAIN}; {BEYOND_LINES}")).await;
     fixture.query("ALTER USER root SET DateStyle = 'SQL, DMY'").await;
-    for (table, columns) in [("t", "tbname, *"), ("j", "tbname, *"), ("p", "*"), ("single", "*"), ("normal", "*")] {
+    let others = ["p", "moods", "single", "normal"].map(|table| (table, "*"));
+    for (table, columns) in [("t", "tbname, *"), ("j", "tbname, *")].into_iter().chain(others) {
         let import = format!("marigraph import {table} --into b.{table}");
         fixture.assert_fails(&format!("marigraph export a.{table} --out {table} --gzip; {import}"), "schema.sql");
         fixture.run(&format!("sql -d b -f {table}/schema.sql; {import}"));

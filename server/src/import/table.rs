@@ -162,8 +162,9 @@ impl Destination {
                 .await?
                 .and_then(|mut row| row.pop())
                 .unwrap_or_default();
-            self.definition.insert_str(0, &format!("{text};\n"));
-            match parse_first_statement(&text)? {
+            let statement = parse_first_statement(&text)?;
+            self.definition.insert_str(0, &format!("{};\n", replace_enums(&text, &statement)));
+            match statement {
                 Statement::CreateTable(create) => {
                     self.set_columns(&create, &text, path.name != self.path.name);
                     return Ok(());
@@ -225,6 +226,23 @@ impl Destination {
 fn is_wide_numeric(definition: &str, column: &Column) -> bool {
     let narrow = format!("{} {}", quote_ident(&column.name), DataType::NUMERIC);
     !["(", ", "].iter().any(|before| definition.contains(&format!("{before}{narrow}")))
+}
+
+/// Declares the enum columns of a definition as TEXT, so that it needs no other object.
+fn replace_enums(definition: &str, statement: &Statement) -> String {
+    let mut text = definition.to_owned();
+    let Statement::CreateTable(create) = statement else { return text };
+    for constraint in &create.constraints {
+        if let ConstraintKind::EnumType(column, name) = &constraint.kind {
+            let column = quote_ident(column);
+            let parts: Vec<_> = name.qualifier.iter().chain([&name.name]).map(|part| quote_ident(part)).collect();
+            for before in ["(", ", "] {
+                let declaration = format!("{before}{column} {}", parts.join("."));
+                text = text.replacen(&declaration, &format!("{before}{column} TEXT"), 1);
+            }
+        }
+    }
+    text
 }
 
 /// Parses the CREATE TABLE that precedes the table's CREATE INDEX statements. A semicolon in quotes does not end it.

@@ -215,7 +215,9 @@ impl DefinitionWriter {
     }
 
     fn create_column(self, database: &Database, relation: &Relation, column: &Column) -> Result<String> {
+        let enum_record = relation.enum_of(column.id).and_then(|found| database.relations.get_by_series(&found.series));
         let data_type = match column.data_type {
+            _ if let Some(record) = enum_record => self.quote_stored_name(&record.name),
             // FLOAT would make a double in a new plain table.
             DataType::Float if !relation.is_time_series() => "REAL".to_owned(),
             _ if column.is_serial_key() => "BIGSERIAL".to_owned(),
