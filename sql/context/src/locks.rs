@@ -25,7 +25,7 @@ const COMMIT_LOCKS: LockTarget = LockTarget::Keys(Suid::NEW, 1);
 const COMMIT_GATE: i64 = 0;
 /// The one that puts the SERIALIZABLE commits to time series into the same order in all vgroups.
 const SERIES_TURN: i64 = 1;
-/// The locks that keep retention apart from the creation of continuous aggregates. Their ids are those of the tables.
+/// The locks that keep retention apart from creating or refreshing aggregates. Their ids are those of the tables.
 const RETENTION_LOCKS: LockTarget = LockTarget::Keys(Suid::NEW, 2);
 
 /// A release of locks. It proceeds whether or not it is awaited.
@@ -141,7 +141,8 @@ impl SessionLocks {
     /// lock instead lasts as long as the result.
     pub async fn begin_retention(&self, table: &PlainTable, commits_batches: bool) -> Result<Arc<dyn LockHolder>> {
         let holder = match commits_batches {
-            true => self.plane.lock_holder(self.backend, LockScope::Transaction).ok_or_else(missing_locks)?,
+            // With this scope, the search for deadlocks knows that the holder waits for the session's transactions.
+            true => self.plane.lock_holder(self.backend, LockScope::Session).ok_or_else(missing_locks)?,
             false => self.holder(LockScope::Transaction)?,
         };
         self.lock_retention(&*holder, table, LockMode::Intent).await?;

@@ -1,4 +1,4 @@
-//! Tests retention while another session creates a continuous aggregate.
+//! Tests retention while another session creates or refreshes a continuous aggregate.
 
 use tests::fixtures::statements::{run, run_each, wait_for_row};
 use tests::{column, sqlstate, start_connected, wait_until};
@@ -49,4 +49,24 @@ async fn retention_waits_for_an_uncommitted_aggregate() {
         check_buckets(&second, "20").await;
     };
     tokio::join!(check(DROP), check("SELECT add_retention_policy('h', interval '1 day')"));
+}
+
+#[tokio::test]
+async fn refresh_waits_for_retention_that_has_not_locked_its_aggregate() {
+    let (server, first) = start_connected().await;
+    let second = server.connect("postgres").await;
+    let drop = "SELECT drop_chunks('h', newer_than => timestamptz '2020-01-14')";
+    run_each(&first, &format!("{SETUP}; {CREATE} WITH NO DATA; BEGIN; {drop}")).await;
+    run(&second, "SET lock_timeout = 50").await;
+    assert_eq!(sqlstate(&second, "CALL refresh_continuous_aggregate('days', NULL, NULL)").await, "55P03");
+}
+
+#[tokio::test]
+async fn new_aggregate_omits_the_rows_that_were_dropped_after_its_snapshot() {
+    let (server, first) = start_connected().await;
+    let second = server.connect("postgres").await;
+    run_each(&first, &format!("{SETUP}; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1 FROM pg_class")).await;
+    run(&second, DROP).await;
+    run_each(&first, &format!("{CREATE}; COMMIT")).await;
+    check_buckets(&second, "13").await;
 }

@@ -1,10 +1,8 @@
 //! Materialized views of any query. Each is a plain table that REFRESH rewrites.
 
-use std::sync::Arc;
-
 use model::access::Object;
-use model::catalog::relations::{RelationEdit, RelationGroup};
-use model::catalog::{Database, View};
+use model::catalog::View;
+use model::catalog::relations::RelationEdit;
 use model::chunk::HypertableOptions;
 use model::lock::LockMode;
 use model::quote::double_quote;
@@ -19,12 +17,12 @@ use syntax::statement::{
     ChunkOption, ColumnName, Constraint, ConstraintKind, CreateTable, CreateTableAs, ObjectAction, TableName,
 };
 
-use super::dependents::{DropSet, reads_table};
+use super::dependents::DropSet;
 use super::{SchemaObject, apply_edit, edited};
 use crate::commands::completion::finish_statement;
 use crate::commands::ddl::create_as::{create_table_as, output_column_type};
 use crate::commands::dml::run_internal_write;
-use crate::commands::timescale::buckets::Buckets;
+use crate::commands::timescale::buckets::{Buckets, exclude_retention};
 use crate::commands::timescale::{declarations, widths};
 use crate::statement::internal_queries::{parse_internal_query, quote_table_name};
 use crate::statement::steps::RefreshedView;
@@ -50,7 +48,8 @@ pub(crate) async fn create(
     let zone = if buckets.is_some() { Box::pin(bind_zone(context, &text)).await? } else { None };
     let mut options = HypertableOptions::default();
     if let Some(buckets) = &buckets {
-        Box::pin(exclude_retention(context, &database, &stored, &text)).await?;
+        let source = View { suid: Suid::NEW, name: stored.clone(), query: text.clone(), created_ms: 0 };
+        Box::pin(exclude_retention(context, &database, &source)).await?;
         options.is_real_time = view.is_real_time;
         options.interval = Box::pin(widths::check_source(context, &database, &text, buckets)).await?;
     }
@@ -88,25 +87,9 @@ pub(crate) async fn create(
     outcome
 }
 
-/// Keeps retention out of the sources of a new aggregate, because it spares only the results of those that it sees.
-async fn exclude_retention(
-    context: &StatementContext,
-    database: &Arc<Database>,
-    name: &str,
-    query: &str,
-) -> Result<()> {
-    let view = View { suid: Suid::NEW, name: name.to_owned(), query: query.to_owned(), created_ms: 0 };
-    let hypertables = database.tables_of(RelationGroup::Hypertables);
-    let sources = hypertables.filter(|table| reads_table(database, &view, &table.name));
-    for source in sources.filter_map(|table| PlainTable::new(database, table)).collect::<Vec<_>>() {
-        context.locks.exclude_retention(&source).await?;
-    }
-    Ok(())
-}
-
 async fn refresh_all(context: &mut StatementContext, view: &PlainTable) -> Result<()> {
     match view.relation.is_continuous_aggregate() {
-        true => Buckets::lock(context, &view.relation).await?.refresh(context, [None, None], false).await,
+        true => Buckets::lock_for_refresh(context, &view.relation).await?.refresh(context, [None, None], false).await,
         false => refresh(context, view, None).await,
     }
 }

@@ -1,5 +1,9 @@
 //! Refreshes the buckets of a continuous aggregate. Only a forced refresh reaches below its [border](super::border).
 
+use std::sync::Arc;
+
+use model::catalog::relations::RelationGroup;
+use model::catalog::{Database, View};
 use model::lock::LockMode;
 use model::quote::double_quote;
 use model::schema::{Column, Relation};
@@ -12,6 +16,7 @@ use syntax::visit::{any_expr, for_each_expr_mut};
 
 use super::border::NO_BORDER;
 use super::positions::{cast_to_bound_type, evaluate_position, format_position};
+use crate::commands::objects::dependents::reads_table;
 use crate::commands::objects::materialized;
 use crate::commands::streams::grid::list_arguments;
 use crate::statement::StatementContext;
@@ -36,6 +41,17 @@ pub(crate) fn find_bucket_item(mut query: &Query) -> Result<(usize, &[SelectItem
     found.ok_or_else(|| error!(FeatureNotSupported, "a continuous aggregate must select time_bucket"))
 }
 
+/// Keeps retention out of the sources of an aggregate until the transaction ends. Retention spares only the results
+/// that were stored when it began.
+pub(crate) async fn exclude_retention(context: &StatementContext, database: &Arc<Database>, view: &View) -> Result<()> {
+    let sources =
+        database.tables_of(RelationGroup::Hypertables).filter(|table| reads_table(database, view, &table.name));
+    for source in sources.filter_map(|table| PlainTable::new(database, table)).collect::<Vec<_>>() {
+        context.locks.exclude_retention(&source).await?;
+    }
+    Ok(())
+}
+
 /// The buckets of one continuous aggregate.
 pub(crate) struct Buckets {
     pub(super) view: PlainTable,
@@ -44,8 +60,17 @@ pub(crate) struct Buckets {
 }
 
 impl Buckets {
-    /// Locks an aggregate against refreshes and retention, and reads its newest definition.
-    pub(crate) async fn lock(context: &StatementContext, view: &Relation) -> Result<Self> {
+    /// Waits for the retention of an aggregate's sources, and then [locks](Self::lock) it.
+    pub(crate) async fn lock_for_refresh(context: &StatementContext, view: &Relation) -> Result<Self> {
+        let table = PlainTable::find(&context.plane().catalog(), view.suid);
+        if let Some((table, query)) = table.zip(view.as_view()) {
+            Box::pin(exclude_retention(context, &table.database, &query)).await?;
+        }
+        Self::lock(context, view).await
+    }
+
+    /// Locks an aggregate against changes of its results and its border, and reads its newest definition.
+    pub(super) async fn lock(context: &StatementContext, view: &Relation) -> Result<Self> {
         let wrong_type = || error!(WrongObjectType, "\"{}\" is not a continuous aggregate", view.name);
         if !view.is_continuous_aggregate() {
             return Err(wrong_type());

@@ -43,7 +43,7 @@ pub(crate) async fn run_policy(
             delete_rows(context, database, table, hypertable.time, range).await
         }
         _ => {
-            let buckets = Buckets::lock(context, table).await?;
+            let buckets = Buckets::lock_for_refresh(context, table).await?;
             let window = buckets.evaluate_window(context, range).await?;
             buckets.refresh(context, window, false).await
         }

@@ -246,7 +246,7 @@ impl ProcedureCall<'_> {
         }
         let range = self.arguments.time_range(self.context, &self.table, ["window_start", "window_end"]).await?;
         let is_forced = self.arguments.flag(self.context, "force").await?;
-        let buckets = Buckets::lock(self.context, &self.table).await?;
+        let buckets = Buckets::lock_for_refresh(self.context, &self.table).await?;
         let window = buckets.evaluate_window(self.context, range).await?;
         buckets.check_window(self.context, window).await?;
         buckets.refresh(self.context, window, is_forced).await
