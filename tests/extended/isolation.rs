@@ -7,8 +7,7 @@ use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tests::fixtures::cluster::Cluster;
-use tests::fixtures::statements::{check_script, run, run_each};
-use tests::raw::RawClient;
+use tests::fixtures::statements::{check_two_sessions, run, run_each, wait_for_row};
 use tests::{Options, Server, cells, column, wait_for_statement};
 use tokio_postgres::Client;
 
@@ -282,22 +281,38 @@ COMMIT; SELECT v FROM c3 => 7
 
 #[tokio::test]
 async fn each_level_keeps_its_promise_or_refuses() {
-    run_in_two_sessions(SCRIPT).await;
+    let server = Server::start_temporary(&Options::default()).await;
+    check_two_sessions(server.port, SCRIPT);
 }
 
 #[tokio::test]
 async fn buffered_writes_spare_those_of_other_sessions() {
-    run_in_two_sessions(BUFFERED_WRITES).await;
+    let server = Server::start_temporary(&Options::default()).await;
+    check_two_sessions(server.port, BUFFERED_WRITES);
 }
 
-async fn run_in_two_sessions(script: &str) {
+#[tokio::test]
+async fn implicit_transactions_spare_the_writes_of_other_sessions() {
     let server = Server::start_temporary(&Options::default()).await;
-    let mut sessions = [(); 2].map(|()| RawClient::connect(server.port, "postgres"));
-    check_script(script, |sql, expected| {
-        let responses = sessions[usize::from(sql.starts_with('>'))].query(sql.trim_start_matches('>'));
-        let results = responses
-            .iter()
-            .filter_map(|line| line.strip_prefix("row ").or_else(|| line.strip_prefix("error ")?.get(..5)));
-        if Vec::from_iter(results).join(" ") == expected.concat() { Ok(()) } else { Err(responses.join("\n")) }
-    });
+    let first = server.connect("postgres").await;
+    let second = server.connect("postgres").await;
+    let setup =
+        "CREATE STABLE s (ts timestamp, v int) TAGS (g int); INSERT INTO c USING s TAGS (1) VALUES ('2026-01-05', 1)";
+    run_each(&first, setup).await;
+
+    // The message waits for a lock after its write, until the other session has made its own.
+    let interleave = async |write: &str, other: &str| {
+        run_each(&second, "SELECT pg_advisory_lock(1)").await;
+        let message = format!("{write}; SELECT pg_advisory_xact_lock(2); SELECT pg_advisory_xact_lock(1)");
+        let interfere = async {
+            wait_for_row(&second, "SELECT pg_try_advisory_xact_lock(2)", "f").await;
+            run_each(&second, &format!("{other}; SELECT pg_advisory_unlock(1)")).await;
+        };
+        tokio::join!(first.batch_execute(&message), interfere).0
+    };
+    interleave("DELETE FROM c", "INSERT INTO c VALUES ('2026-01-01', 2)").await.unwrap();
+    assert_eq!(column(&first, "SELECT v FROM c").await, ["2"]);
+    let replace = "DROP TABLE c; CREATE TABLE c USING s TAGS (77)";
+    let refused = interleave("INSERT INTO c USING s TAGS (1) VALUES ('2026-01-02', 3)", replace).await.unwrap_err();
+    assert_eq!(refused.code().unwrap().code(), "40001");
 }

@@ -51,7 +51,7 @@ pub(super) async fn try_range_delete(
         let (rows, newest) = count_rows(context, table, &target.relation, &tables, range).await?;
         matching = Some(rows);
         // No lock keeps other sessions from writing to the range before COMMIT, and their rows must stay.
-        if context.transaction.is_block() && target.relation.is_time_series() {
+        if context.transaction.spans_statements() && target.relation.is_time_series() {
             if context.transaction.series.try_list_rows(rows) {
                 return Ok(None);
             }

@@ -55,9 +55,9 @@ pub(crate) fn has_level(context: &StatementContext, level: &str) -> bool {
     context.settings().get("transaction_isolation").is_some_and(|current| current.eq_ignore_ascii_case(level))
 }
 
-/// Refuses to change a time series in a REPEATABLE READ block, which could destroy a write that it has not seen.
+/// Refuses to change a time series in a REPEATABLE READ transaction, which could destroy a write that it has not seen.
 pub(crate) fn check_series_update(context: &StatementContext) -> Result<()> {
-    if context.snapshot.is_none() || !context.transaction.is_block() {
+    if context.snapshot.is_none() || !context.transaction.spans_statements() {
         return Ok(());
     }
     Err(error!(

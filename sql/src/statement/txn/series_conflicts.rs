@@ -1,4 +1,4 @@
-//! Finds the conflicts between a transaction block's buffered writes to time series and those of other sessions.
+//! Finds the conflicts between a transaction's buffered writes to time series and those of other sessions.
 //!
 //! Time series have no locks, so a write that another session makes while COMMIT runs may count as the earlier one.
 
@@ -85,7 +85,7 @@ impl SeriesAssumptions {
                 && count_rows(plane, &selection).await? > *rows
             {
                 return Err(error!(SerializationFailure, "another session has written to the time range of a DELETE")
-                    .with_hint("Retry the transaction, or run the DELETE outside a transaction block."));
+                    .with_hint("Retry the transaction, or run the DELETE outside a transaction."));
             }
         }
         Ok(())

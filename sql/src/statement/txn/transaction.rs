@@ -112,6 +112,11 @@ impl Transaction {
         self.state != TransactionState::None
     }
 
+    /// Returns whether the transaction may outlast its present statement, with or without BEGIN.
+    pub(crate) fn spans_statements(&self) -> bool {
+        self.is_open() && !self.is_single_statement()
+    }
+
     /// Returns whether a transaction block was opened with BEGIN.
     pub(crate) fn is_block(&self) -> bool {
         matches!(self.state, TransactionState::Block | TransactionState::Failed)

@@ -112,7 +112,7 @@ impl StatementContext {
     async fn buffer(&mut self, catalog: &Catalog, mut batch: WriteBatch) -> Result<()> {
         batch.changes.iter().for_each(|change| self.transaction.targets.record(catalog, change.suid()));
         self.create_buffered_children(&mut batch).await?;
-        if self.transaction.is_block() {
+        if self.transaction.spans_statements() {
             for change in &batch.changes {
                 if let Change::Rows(rows) = change {
                     Box::pin(check_replaced_rows(self, rows)).await?;
