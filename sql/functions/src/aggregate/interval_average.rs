@@ -15,6 +15,11 @@ pub(super) struct IntervalAverage {
 }
 
 impl IntervalAverage {
+    /// Returns the sum, or `None` if there are no intervals.
+    pub(super) fn sum(&self) -> Option<IntervalMonthDayNano> {
+        (self.count > 0).then_some(self.sum)
+    }
+
     /// Adds or subtracts `values`, and returns how many of them are not NULL.
     fn add(&mut self, values: &ArrayRef, subtract: bool) -> Result<u64> {
         for value in values.as_primitive::<IntervalMonthDayNanoType>().iter().flatten() {
@@ -50,7 +55,7 @@ impl Accumulator for IntervalAverage {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let average = (self.count > 0).then(|| scale_interval(self.sum, |field| field / self.count as f64));
+        let average = self.sum().map(|sum| scale_interval(sum, |field| field / self.count as f64));
         average.transpose().map(ScalarValue::IntervalMonthDayNano)
     }
 

@@ -4,6 +4,7 @@
 pub mod bucket_counts;
 pub mod bytea_agg;
 mod distinct;
+pub mod distinct_intervals;
 mod exact;
 mod extremes;
 pub mod histogram;
@@ -28,6 +29,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumula
 pub fn all() -> Vec<AggregateUDF> {
     let mut functions = selection::all();
     functions.extend(sum::all());
+    functions.extend([false, true].map(distinct_intervals::function));
     functions.extend(twa::all());
     functions.extend(extremes::all());
     functions.extend(moving::all());

@@ -12,7 +12,9 @@ use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
 use datafusion::logical_expr::utils::grouping_set_to_exprlist;
-use datafusion::logical_expr::{Aggregate, Case, Distinct, Expr, LogicalPlan, Operator, Projection, ScalarUDF};
+use datafusion::logical_expr::{
+    Aggregate, AggregateUDF, Case, Distinct, Expr, LogicalPlan, Operator, Projection, ScalarUDF,
+};
 
 use super::Coercer;
 use super::elements::{needs_normal_form, to_normal_form};
@@ -22,7 +24,7 @@ use super::ordered_text::TextOrder;
 use super::padding::{find_char_label, is_padded, unpad};
 use crate::plan::types::ExprType;
 use crate::tree::{PlanTree, Tree};
-use sql_functions::aggregate::irreversible;
+use sql_functions::aggregate::{distinct_intervals, irreversible};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
 use sql_functions::pg::time::interval_compare::{extreme_function, length_function};
 use sql_functions::pg::{conversion, jsonb_extreme, keyed_values};
@@ -94,8 +96,8 @@ impl Coercer<'_> {
         keys
     }
 
-    /// Makes `min`, `max`, `count(DISTINCT …)` and the ORDER BY of an aggregate compare by normalized keys, so that
-    /// values such as 24 hours and one day are equal.
+    /// Makes `min`, `max`, DISTINCT and the ORDER BY of an aggregate compare by normalized keys, so that values
+    /// such as 24 hours and one day are equal.
     pub(super) fn coerce_aggregate_keys(&self, mut call: AggregateFunction) -> AggregateFunction {
         let params = &mut call.params;
         if !params.distinct {
@@ -129,10 +131,30 @@ impl Coercer<'_> {
                 params.distinct = false;
                 call.func = last_value_udaf();
             }
-            "count" if params.distinct => params.args = vec![self.sort_key(arg.clone())],
+            name if params.distinct
+                && let Some(function) = self.coerce_distinct_keys(name, &mut params.args) =>
+            {
+                call.func = function;
+                params.distinct = false;
+            }
             _ => {}
         }
         call
+    }
+
+    /// Makes DISTINCT in a call of `name` treat equal values as one. Returns a function if that must replace both the
+    /// aggregate and its DISTINCT.
+    pub(super) fn coerce_distinct_keys(&self, name: &str, args: &mut [Expr]) -> Option<Arc<AggregateUDF>> {
+        match (name, args) {
+            ("sum" | "avg", [arg]) if self.returns_interval(arg) => {
+                Some(Arc::new(distinct_intervals::function(name == "avg")))
+            }
+            ("count", [arg]) => {
+                *arg = self.sort_key(std::mem::take(arg));
+                None
+            }
+            _ => None,
+        }
     }
 
     /// Makes `greatest`, `least` and `nullif` compare intervals and `jsonb` by value, so that 24 hours equal one day.

@@ -431,6 +431,12 @@ impl Coercer<'_> {
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
             call.fun = function.into();
         }
+        if call.params.distinct
+            && let Some(function) = self.coerce_distinct_keys(call.fun.name(), &mut call.params.args)
+        {
+            call.fun = function.into();
+            call.params.distinct = false;
+        }
         if matches!(call.fun.name(), "lag" | "lead") {
             self.unify_lag_lead(call)?;
         }
