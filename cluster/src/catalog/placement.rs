@@ -301,9 +301,16 @@ fn count_initial_leaders(catalog: &Catalog, dnode: DnodeId) -> usize {
     catalog.vgroups.values().filter(last).count()
 }
 
-/// Counts the vnodes on a dnode, including those that are moving to or from it.
+/// Counts the vnodes on a dnode, including those that are moving to or from it, and those that splits and restores
+/// will add.
 pub(crate) fn count_vnodes(catalog: &Catalog, dnode: DnodeId) -> usize {
-    catalog.vgroups.values().filter(|vgroup| catalog.replica_at(vgroup, dnode).is_some()).count()
+    let is_hosted = |vgroup: &&Vgroup| catalog.replica_at(vgroup, dnode).is_some();
+    let present = catalog.vgroups.values().filter(is_hosted);
+    if catalog.level < feature_level::RELEASE_2_0 {
+        return present.count();
+    }
+    let pending = catalog.pending_vgroups().filter(|vgroup| !catalog.vgroups.contains_key(&vgroup.id));
+    present.filter(|vgroup| catalog.split_of(vgroup.id).is_none()).count() + pending.filter(is_hosted).count()
 }
 
 /// Counts the vnodes that a dnode will host once all moves are complete.

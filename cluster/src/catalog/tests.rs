@@ -77,6 +77,10 @@ impl CatalogRunner {
         let name = args.next_pos().unwrap_or_default().to_owned();
         let change = match command.name.as_str() {
             "found" => CatalogChange::Found { cluster_id: 42, endpoint: "a:6030".to_owned(), support_vnodes: 8 },
+            "raise-level" => CatalogChange::RaiseLevel {
+                level: model::feature_level::RELEASE_2_0,
+                known_by: self.catalog.dnodes.keys().copied().collect(),
+            },
             "create-database" => CatalogChange::CreateDatabase {
                 if_not_exists: args.take_key("if_not_exists").is_some(),
                 options: parse_options(DatabaseOptions::default(), &mut args)?,
