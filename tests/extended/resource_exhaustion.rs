@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::statements::{run, run_each, wait_for_row};
 use tests::raw::RawClient;
@@ -136,6 +138,33 @@ async fn a_full_disk_is_reported_and_loses_nothing() {
     let found = column(&client, "SELECT v FROM n ORDER BY ts").await;
     assert!((0..acknowledged + 100).map(|v| v.to_string()).eq(found), "the rows are those that were sent");
     assert_eq!(column(&client, "SELECT count(*) FROM k").await, ["12000"]);
+}
+
+#[tokio::test]
+async fn drop_frees_a_disk_that_incompressible_rows_have_filled() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(&folder.path().join("disk"), 400);
+    let server = Server::start(&disk.path.join("data"), &Options::default().set("memory=2GiB")).await;
+    let client = server.connect("postgres").await;
+    run_each(&client, "CREATE TABLE old (body bytea); CREATE TABLE kept (body bytea)").await;
+    let insert = async |table: &str, seed: u64| {
+        let mut body = vec![0_u8; 256 << 10];
+        StdRng::seed_from_u64(seed).fill(&mut body[..]);
+        client.execute(&format!("INSERT INTO {table} VALUES ($1)"), &[&body]).await
+    };
+    for seed in 0..320 {
+        insert("old", seed).await.expect("there is room");
+    }
+    run(&client, "COMPACT DATABASE postgres").await;
+    disk.fill(60 << 10);
+
+    let mut rows = 0;
+    while insert("kept", 1000 + rows).await.is_ok() {
+        rows += 1;
+    }
+    run(&client, "DROP TABLE old").await;
+    eventually(async || insert("kept", 0).await.map_err(|error| format!("{error:?}"))).await;
+    assert_eq!(column(&client, "SELECT count(*) FROM kept").await, [(rows + 1).to_string()]);
 }
 
 #[tokio::test]

@@ -24,12 +24,14 @@ impl LocalStorage {
     pub(crate) async fn monitor_space(self: Arc<Self>) {
         while self.space.free_bytes().is_some() && self.context.sleep_unless_stopping(CHECK_INTERVAL).await {
             let space = Arc::clone(&self.space);
-            let unwritten = self.env.memtables().used_bytes();
-            let cache = Arc::clone(self.env.cold());
+            let env = Arc::clone(&self.env);
             let refresh = move || {
-                let has_changed = space.refresh(unwritten);
-                if let Some((cache, free_bytes)) = cache.get().zip(space.free_bytes()) {
-                    cache.adapt_to_free_space(free_bytes, space.is_full());
+                let has_changed = space.refresh(env.memtables().used_bytes());
+                if let Some(free_bytes) = space.free_bytes() {
+                    env.memtables().set_free_disk_bytes(free_bytes);
+                    if let Some(cache) = env.cold().get() {
+                        cache.adapt_to_free_space(free_bytes, space.is_full());
+                    }
                 }
                 has_changed
             };

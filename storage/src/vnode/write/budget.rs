@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
+/// The flush threshold of a full disk. Smaller flushes would write mostly metadata.
+const FLUSH_THRESHOLD_MIN: u64 = 4 << 20;
+
 /// Tracks the memory of all memtables of a dnode against a limit.
 #[derive(Debug)]
 pub struct MemtableBudget {
@@ -19,6 +22,8 @@ pub struct MemtableBudget {
     /// The part of the limit that open scans and snapshots have taken.
     retained: AtomicU64,
     used: AtomicU64,
+    /// The free space of the disk that flushes write to.
+    free_disk_bytes: AtomicU64,
     flush_requested: Notify,
 }
 
@@ -30,6 +35,7 @@ impl MemtableBudget {
             lent: AtomicU64::new(0),
             retained: AtomicU64::new(0),
             used: AtomicU64::new(0),
+            free_disk_bytes: AtomicU64::new(u64::MAX),
             flush_requested: Notify::new(),
         })
     }
@@ -71,9 +77,18 @@ impl MemtableBudget {
     }
 
     /// Returns the flush threshold. Above it, the largest memtables are flushed until the total is back under it.
+    ///
+    /// It falls as the disk fills. Rows that do not compress must still fit there, because a later DELETE or DROP frees
+    /// no space until they are flushed.
     #[must_use]
     pub fn flush_threshold(&self) -> u64 {
-        self.limit() / 2
+        let disk_share = self.free_disk_bytes.load(Ordering::Relaxed) / 4;
+        (self.limit() / 2).min(disk_share.max(FLUSH_THRESHOLD_MIN))
+    }
+
+    /// Records the free space of the disk, which limits [`Self::flush_threshold`].
+    pub fn set_free_disk_bytes(&self, bytes: u64) {
+        self.free_disk_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Waits until a flush is requested, which happens when the memtables grow beyond [`Self::flush_threshold`]. The
