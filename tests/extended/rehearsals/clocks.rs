@@ -2,7 +2,7 @@
 
 use tests::fixtures::cluster::Cluster;
 use tests::fixtures::cold::{count_bytes, create_history, release_history};
-
+use tests::fixtures::http::http_get;
 use tests::fixtures::statements::now;
 
 use super::*;
@@ -202,6 +202,11 @@ async fn restore_ignores_the_clock_of_one_dnode_that_is_behind() {
     let mut cluster = Cluster::start_with(3, |at| options[at.min(1)].clone()).await;
     let server = cluster.servers.remove(2);
     let host = Host { client: server.connect("postgres").await, server, url: locate(&site) }.fill(ARCHIVE).await;
+    let count_clocks = |text: &str| text.matches("marigraph_clock_ahead_seconds{").count();
+    wait_until("dnode 1 has read the other clocks", async || {
+        http_get(&cluster.servers[0], "/metrics").is_ok_and(|(_, text)| count_clocks(&text) == 2)
+    })
+    .await;
     set_clock_back(&site, 7200);
     host.await_alert("dnode 1 is").await;
     host.insert(2).await;
