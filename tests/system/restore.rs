@@ -179,12 +179,15 @@ async fn archived_ddl_gives_restore_point_before_each_statement() {
         assert!(server.log().contains(statement), "{statement} is not in the server's log");
     }
     let since = now(&client).await;
+    run_each(&client, "CREATE TABLE s (ts TIMESTAMP, v INT) WITH (kind = 'series'); INSERT INTO s VALUES (now, 1)")
+        .await;
+    run_each(&client, "BEGIN; TRUNCATE s; ROLLBACK; BEGIN; TRUNCATE s; COMMIT").await;
     run_each(&client, "DROP TABLE plain; CREATE TABLE last (v INT); INSERT INTO last VALUES (1); DROP DATABASE d")
         .await;
     let client = server.connect("postgres").await;
     let listed = query_lines(&client, &format!("SHOW ARCHIVED DDL FROM '' DATABASE d SINCE '{since}'")).await;
     let statements: Vec<_> = listed.iter().filter_map(|row| row.split('|').nth(3)).collect();
-    assert_eq!(statements, ["DROP TABLE plain", "CREATE TABLE last", "DROP DATABASE"]);
+    assert_eq!(statements, ["CREATE TABLE s", "TRUNCATE s", "DROP TABLE plain", "CREATE TABLE last", "DROP DATABASE"]);
     let then = restore_point_before(&client, "DROP DATABASE").await;
     run_each(&client, &format!("RESTORE DATABASE d FROM '' TO TIMESTAMP '{then}'; CREATE USER u")).await;
     assert_eq!(count_rows(&client, "d.last").await, "1");

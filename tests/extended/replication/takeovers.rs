@@ -87,7 +87,8 @@ async fn archived_ddl_includes_replicated_statements() {
     let store = two.folder.path().join("backups");
     run(&both[1], &format!("ALTER DATABASE d WAL_ARCHIVE 'file://{}'", store.display())).await;
     wait_for_row(&both[1], "SHOW WAL ARCHIVE", "|archiving|").await;
-    run(&both[0], "DROP TABLE c; TRUNCATE e").await;
+    run(&both[0], "DROP TABLE c").await;
+    run(&both[0], "TRUNCATE e").await;
     wait_for(&both[1], "SELECT count(*) FROM m", 0).await;
     let listed = query_lines(&both[1], "SHOW ARCHIVED DDL").await;
     for (table, statement) in [("c", "|DROP TABLE c|"), ("e", "|TRUNCATE e|")] {

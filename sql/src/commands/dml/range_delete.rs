@@ -2,6 +2,7 @@
 //! tags.
 
 use futures::TryStreamExt;
+use model::quote::quote_name;
 use model::schema::Relation;
 use model::write::{Change, Tables, WriteBatch};
 use model::{Result, TimeRange};
@@ -52,6 +53,11 @@ pub(super) async fn try_range_delete(
         matching = Some(rows);
         // No lock keeps other sessions from writing to the range before COMMIT, and their rows must stay.
         if context.transaction.spans_statements() && target.relation.is_time_series() {
+            if range == TimeRange::ALL {
+                let verb = if condition.is_some() { "DELETE FROM" } else { "TRUNCATE" };
+                let statement = format!("{verb} {}", quote_name(&table.name.name));
+                context.transaction.truncations.push((target.table.database.id, statement));
+            }
             if context.transaction.series.try_list_rows(rows) {
                 return Ok(None);
             }

@@ -42,6 +42,8 @@ pub(crate) struct Transaction {
     pub(crate) series: SeriesAssumptions,
     /// The continuous aggregates into which the client has written results.
     pub(crate) imports: BTreeSet<Suid>,
+    /// The statements that empty a time series, for SHOW ARCHIVED DDL. Their buffered writes do not reveal that.
+    pub(crate) truncations: Vec<(DatabaseId, String)>,
 }
 
 /// The kind of transaction that is open.
@@ -93,6 +95,7 @@ impl Transaction {
             targets: WrittenTargets::default(),
             series: SeriesAssumptions::default(),
             imports: BTreeSet::new(),
+            truncations: Vec::new(),
         }
     }
 
@@ -189,6 +192,7 @@ impl Transaction {
         self.targets = WrittenTargets::default();
         self.series = SeriesAssumptions::default();
         self.imports.clear();
+        self.truncations.clear();
         self.coalesced = 0;
         self.bytes = 0;
         self.reserved.free();

@@ -1,6 +1,7 @@
 //! Buffers a transaction's writes, and sends them to the cluster under its locks.
 
 use futures::future::BoxFuture;
+use model::plane::Command;
 use model::write::{Change, Effect, NewTable, RowBatch, TableRef, WriteBatch};
 use model::{Catalog, Result, SqlState, fail};
 
@@ -31,6 +32,7 @@ impl StatementContext {
         targets.check(self.plane()).await.inspect_err(|_| self.transaction.clear())?;
         let imports = std::mem::take(&mut self.transaction.imports);
         let series = std::mem::take(&mut self.transaction.series);
+        let truncations = std::mem::take(&mut self.transaction.truncations);
         let (mut batches, _reserved) = self.transaction.finish()?;
 
         if let Some(pending) = &self.pending_ddl {
@@ -45,6 +47,9 @@ impl StatementContext {
             check_writes(self, &batches).await?;
         }
 
+        for (database, statement) in truncations {
+            self.plane().admin(Command::RecordDeletion(database, statement)).await?;
+        }
         for batch in &batches {
             Box::pin(series.check(&*self.engine.plane, batch)).await?;
         }
