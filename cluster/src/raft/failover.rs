@@ -172,7 +172,7 @@ impl Failover<'_> {
     /// Returns the number of candidates ahead of this replica. The order differs between groups, which spreads the new
     /// leaders over the dnodes.
     fn find_turn(&self) -> Option<u32> {
-        let group = self.follower().filter(|group| !group.is_unsynced())?;
+        let group = self.follower().filter(|group| !group.is_unsynced() && !group.is_cut_off())?;
         let mut candidates = group.voters();
         candidates.retain(|voter| *voter != self.grant.leader.leader_id.node_id && !is_witness(*voter));
         let place = candidates.iter().position(|voter| *voter == group.replica)?;

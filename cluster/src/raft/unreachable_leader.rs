@@ -89,6 +89,19 @@ impl Group {
         leader.is_some_and(|leader| leader.leader_id.node_id == candidate && self.ignores_leader(leader))
     }
 
+    /// Returns whether probes time out on the links to so many voters that this replica could not lead. Its requests
+    /// for votes are small, so they may still pass.
+    pub(super) fn is_cut_off(&self) -> bool {
+        let faults = self.network.link_faults();
+        let members = self.members();
+        let is_silent = |voter: &&u64| {
+            let fault = members.get(*voter).and_then(|member| faults.get(&member.endpoint));
+            matches!(fault, Some(LinkFault::Unreachable { is_silent: true, .. }))
+        };
+        let voters = self.voters();
+        2 * voters.iter().filter(is_silent).count() >= voters.len()
+    }
+
     /// Returns whether the leader is unreachable, and this replica reaches enough voters to elect another. A check from
     /// before it was elected does not count, because its dnode may have been down then.
     fn can_replace(&self, leader: &WatchedLeader, faults: &LinkFaults) -> bool {
