@@ -87,5 +87,6 @@ mod tenants;
 mod time_functions;
 mod topics;
 mod traps;
+mod type_matrix;
 mod uncommitted_rows;
 mod write_rules;
