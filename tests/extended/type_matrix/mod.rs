@@ -89,8 +89,8 @@ impl Session {
     }
 }
 
-/// Removes the zeros at the end of each fraction in a text, and then a point without digits.
-fn trim_fractions(text: &str) -> String {
+/// Removes what equal numbers in a row may differ in: the zeros at the end of a fraction, and the sign of zero.
+fn normalize_zeros(text: &str) -> String {
     let mut trimmed = String::new();
     for piece in text.split_inclusive(|character: char| !character.is_ascii_digit() && character != '.') {
         let number = piece.trim_end_matches(|character: char| !character.is_ascii_digit() && character != '.');
@@ -98,12 +98,12 @@ fn trim_fractions(text: &str) -> String {
         trimmed += if is_fraction { number.trim_end_matches('0').trim_end_matches('.') } else { number };
         trimmed += &piece[number.len()..];
     }
-    trimmed
+    trimmed.split('|').map(|cell| if cell == "-0" { "0" } else { cell }).collect::<Vec<_>>().join("|")
 }
 
 /// Names the worst way in which two responses differ.
 fn judge(ours: &Response, theirs: &Response) -> Option<&'static str> {
-    let trim_rows = |response: &Response| response.rows.iter().map(|row| trim_fractions(row)).collect::<Vec<_>>();
+    let trim_rows = |response: &Response| response.rows.iter().map(|row| normalize_zeros(row)).collect::<Vec<_>>();
     match (&ours.error, &theirs.error) {
         (Some(error), _) if error.starts_with("XX") => Some("internal_error"),
         (Some(_), Some(_)) => None,
@@ -191,6 +191,6 @@ async fn types_differ_from_postgres_only_as_listed() {
 }
 
 #[test]
-fn only_the_zeros_of_fractions_are_trimmed() {
-    assert_eq!(trim_fractions("{38.00,0.10}|100|10.0.0.10|1.50"), "{38,0.1}|100|10.0.0.10|1.5");
+fn only_meaningless_zeros_are_normalized() {
+    assert_eq!(normalize_zeros("{38.00,0.10}|100|10.0.0.10|-0|-0.50"), "{38,0.1}|100|10.0.0.10|0|-0.5");
 }

@@ -1,18 +1,20 @@
 //! `min` and `max`. They are DataFusion's, except for groups of floats: there, a NaN makes it forget all earlier
-//! values, and an infinity can become the largest finite number.
+//! values, and an infinity can become the largest finite number. It also compares intervals by their fields.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, Float64Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
 use arrow::compute::cast;
-use arrow::datatypes::DataType;
-use datafusion::common::Result;
+use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, Signature,
 };
+use model::types::interval::length_nanos;
 
 use super::runs::for_each_run;
 use crate::to_numbers;
@@ -54,11 +56,17 @@ impl AggregateUDFImpl for Extreme {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        self.0.accumulator(args)
+        match args.return_type() {
+            DataType::Interval(_) => Ok(IntervalExtreme::create(self.name() == "max", false)),
+            _ => self.0.accumulator(args),
+        }
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        self.0.create_sliding_accumulator(args)
+        match args.return_type() {
+            DataType::Interval(_) => Ok(IntervalExtreme::create(self.name() == "max", true)),
+            _ => self.0.create_sliding_accumulator(args),
+        }
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
@@ -122,5 +130,67 @@ impl GroupsAccumulator for FloatExtremes {
 
     fn size(&self) -> usize {
         self.best.capacity() * size_of::<Option<f64>>()
+    }
+}
+
+/// The shortest or longest interval of a window frame. Of equal ones, it is the last.
+#[derive(Debug, Default)]
+struct IntervalExtreme {
+    is_max: bool,
+    /// Whether rows also leave the frame.
+    is_sliding: bool,
+    /// The intervals that no later one equals or beats, each with the number of its row. The first is the result.
+    candidates: VecDeque<(usize, IntervalMonthDayNano)>,
+    /// The numbers of the rows in the frame.
+    rows: std::ops::Range<usize>,
+}
+
+impl IntervalExtreme {
+    fn create(is_max: bool, is_sliding: bool) -> Box<dyn Accumulator> {
+        Box::new(Self { is_max, is_sliding, ..Self::default() })
+    }
+}
+
+impl Accumulator for IntervalExtreme {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        let sign = if self.is_max { 1 } else { -1 };
+        let rank = |interval| sign * length_nanos(interval);
+        for interval in values[0].as_primitive::<IntervalMonthDayNanoType>() {
+            if let Some(interval) = interval {
+                let better = self.candidates.partition_point(|(_, earlier)| rank(*earlier) > rank(interval));
+                self.candidates.truncate(better);
+                if self.is_sliding || better == 0 {
+                    self.candidates.push_back((self.rows.end, interval));
+                }
+            }
+            self.rows.end += 1;
+        }
+        Ok(())
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.rows.start += values[0].len();
+        self.candidates.drain(..self.candidates.partition_point(|(row, _)| *row < self.rows.start));
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        self.is_sliding
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.update_batch(states)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(vec![self.evaluate()?])
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        Ok(ScalarValue::IntervalMonthDayNano(self.candidates.front().map(|(_, interval)| *interval)))
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self) + self.candidates.capacity() * size_of::<(usize, IntervalMonthDayNano)>()
     }
 }

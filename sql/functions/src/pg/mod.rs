@@ -39,8 +39,8 @@ use std::sync::Arc;
 use arrays::any;
 pub use arrays::{
     AS_NULLABLE, ArrayLiteral, COMPARED_ARRAY, EXACT_DIVISOR, INTEGER_ARGUMENT, QUANTIFIED, UNIQUE_KEY, as_nullable,
-    flatten_function, parse_array, single_element_function, text_function, values_marker, vector_to_array,
-    with_element_type,
+    flatten_function, parse_array, print_elements_function, single_element_function, text_function, values_marker,
+    vector_to_array, with_element_type,
 };
 pub use casts::convert::{conversion, is_conversion};
 use casts::text_casts;
@@ -82,7 +82,7 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
         registry.register_udf(Arc::new(function))?;
     }
     for name in arrays::ELEMENT_FUNCTIONS {
-        registry.register_udf(Arc::new(arrays::accept_mixed_numbers(registry.udf(name)?)))?;
+        registry.register_udf(Arc::new(arrays::accept_mixed_elements(registry.udf(name)?)))?;
     }
     Ok(())
 }

@@ -50,6 +50,10 @@ pub(super) fn rewrite(expr: &mut Expr) {
         Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_position") => {
             Some(cast(take(expr), DataType::Int(None)))
         }
+        Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_positions") => {
+            let element = Box::new(DataType::Int(None));
+            Some(cast(take(expr), DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(element, None))))
+        }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
             let cast = casts::rewrite(inner, data_type);
             cast.or_else(|| datetime::rewrite_literal_cast(inner, data_type))

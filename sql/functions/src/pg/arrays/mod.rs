@@ -2,7 +2,7 @@
 
 pub mod any;
 mod literal;
-mod mixed_numbers;
+mod mixed_elements;
 mod subscripts;
 
 use std::ops::Range;
@@ -19,12 +19,12 @@ use datafusion::common::utils::base_type;
 use datafusion::common::{Result, exec_err, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 
-use super::batch_function::BatchFunction;
+use super::batch_function::{BatchFunction, plain_field};
 use super::scalar::Call;
 use crate::normal_form::normalize_values;
 pub use literal::ArrayLiteral;
 pub use literal::parse_array;
-pub(super) use mixed_numbers::{ELEMENT_FUNCTIONS, accept_mixed_numbers};
+pub(super) use mixed_elements::{ELEMENT_FUNCTIONS, accept_mixed_elements};
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
 use syntax::pgtype::PgType;
@@ -106,6 +106,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         subscript,
         slice,
         flatten_function(),
+        print_elements_function(),
         BatchFunction::udf(COMPARED_ARRAY, compared_array_type, |_, _, _, _| {
             Err(to_datafusion(model::error!(WrongObjectType, "ANY and ALL require an array on the right side")))
         }),
@@ -114,11 +115,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         BatchFunction::with_optional_arguments("pg_ordinals", |_| Ok(list_field(DataType::Int64)), ordinals),
         BatchFunction::udf("pg_join_pairs", text_type, join_pairs),
         BatchFunction::udf(INTEGER_ARGUMENT, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
-        BatchFunction::udf(
-            QUANTIFIED,
-            |_| super::batch_function::plain_field(DataType::Boolean),
-            |_, args, _, _| Ok(Arc::clone(&args[0])),
-        ),
+        BatchFunction::udf(QUANTIFIED, |_| plain_field(DataType::Boolean), |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf(UNIQUE_KEY, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         BatchFunction::udf(EXACT_DIVISOR, nullable_type, |_, args, _, _| Ok(Arc::clone(&args[0]))),
         // As in PostgreSQL, an empty array has no dimensions, so its length and its bounds are NULL.
@@ -312,6 +309,27 @@ pub fn with_element_type(array: &DataType, element: &DataType) -> DataType {
 
 fn list_field(element: DataType) -> FieldRef {
     Arc::new(Field::new("list", DataType::new_list(element, true), true))
+}
+
+/// Returns the function that replaces each element of an array with the text that a client would receive for it.
+pub fn print_elements_function() -> ScalarUDF {
+    BatchFunction::udf(
+        "pg_print_elements",
+        |fields| plain_field(with_element_type(same_type(fields)?.data_type(), &DataType::Utf8)),
+        |call, args, _, _| print_elements(call, &args[0]),
+    )
+}
+
+fn print_elements(call: &Call<'_>, values: &ArrayRef) -> Result<ArrayRef> {
+    if let Some(lists) = values.as_list_opt::<i32>() {
+        let texts = print_elements(call, lists.values())?;
+        let item = Arc::new(Field::new_list_field(texts.data_type().clone(), true));
+        return Ok(Arc::new(ListArray::try_new(item, lists.offsets().clone(), texts, lists.nulls().cloned())?));
+    }
+    let pg_type = PgType::from_arrow(values.data_type());
+    let settings = super::casts::text::value_settings(call)?;
+    let print = |at| syntax::pgvalue::value_text(values, at, pg_type, &settings).map_err(to_datafusion);
+    Ok(Arc::new((0..values.len()).map(print).collect::<Result<arrow::array::StringArray>>()?))
 }
 
 /// Returns the function that flattens a multidimensional array to one dimension.

@@ -1,5 +1,5 @@
-//! Casts for which Arrow's result differs from PostgreSQL's: to an integer (by rounding), to the nearest float, and
-//! from text that is not a literal.
+//! Casts for which Arrow's result differs from PostgreSQL's: to an integer (by rounding), to the nearest float, in the
+//! session's time zone, and from text that is not a literal.
 //!
 //! The planner substitutes these functions for casts. They cannot be called by name from SQL.
 
@@ -148,7 +148,9 @@ impl Conversion {
                 Ok(cast(&cast(&nanos, &DataType::Time64(TimeUnit::Nanosecond))?, &self.arrow)?)
             }
             (DataType::Duration(_), DataType::Interval(_)) => Ok(Arc::new(to_intervals(array)?)),
-            (DataType::Date32 | DataType::Timestamp(..), _) => crate::pg::time::infinity::cast(array, &self.arrow),
+            (DataType::Date32 | DataType::Timestamp(..), _) => {
+                crate::pg::time::infinity::cast_in_zone(array, &self.arrow, call.zone()?)
+            }
             _ => internal_err!("no conversion from {from} to {}", self.to.name),
         }
     }

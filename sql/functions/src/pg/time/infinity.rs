@@ -5,16 +5,17 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, Int64Array};
 use arrow::compute::kernels::numeric::sub;
-use arrow::datatypes::{DataType, Date32Type, Field, FieldRef, Int32Type, Int64Type};
+use arrow::datatypes::{DataType, Date32Type, Field, FieldRef, Int32Type, Int64Type, TimeUnit};
 use datafusion::common::{Result, plan_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
 
-use super::{is_infinite, per_second};
+use super::{is_infinite, per_second, to_local, to_utc};
 use crate::pg::batch_function::BatchFunction;
 use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
+use syntax::pgvalue::TimeZone;
 
 const DAY_S: i64 = 86_400;
 
@@ -40,6 +41,25 @@ pub(crate) fn dates_to_ticks(dates: &ArrayRef, per_second: i64) -> Result<Int64A
         from_date(day).or_else(|| i64::from(day).checked_mul(DAY_S * per_second)).ok_or_else(outside)
     };
     dates.as_primitive::<Date32Type>().iter().map(|day| day.map(midnight).transpose()).collect()
+}
+
+/// Casts a date or timestamp to another date or time type. Local times and instants are converted in `zone`.
+pub(crate) fn cast_in_zone(array: &ArrayRef, to: &DataType, zone: TimeZone) -> Result<ArrayRef> {
+    let shift = |times: &ArrayRef, unit: TimeUnit, convert: fn(TimeZone, i64, i64) -> i64| -> Result<Int64Array> {
+        let ticks = arrow::compute::cast(times, &DataType::Int64)?;
+        Ok(ticks.as_primitive::<Int64Type>().unary(|ticks| convert(zone, ticks, per_second(unit))))
+    };
+    match (array.data_type(), to) {
+        (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, Some(_))) => cast(array, to),
+        (DataType::Timestamp(unit, Some(_)), _) => {
+            cast(&arrow::compute::cast(&shift(array, *unit, to_local)?, &DataType::Timestamp(*unit, None))?, to)
+        }
+        (_, DataType::Timestamp(unit, Some(_))) => {
+            let local = cast(array, &DataType::Timestamp(*unit, None))?;
+            Ok(arrow::compute::cast(&shift(&local, *unit, to_utc)?, to)?)
+        }
+        _ => cast(array, to),
+    }
 }
 
 /// Casts between dates and timestamps without a time zone conversion, and preserves infinite values.
@@ -122,7 +142,6 @@ fn subtract_timestamps(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) 
 #[cfg(test)]
 mod tests {
     use arrow::array::{Date32Array, TimestampMicrosecondArray, TimestampMillisecondArray};
-    use arrow::datatypes::TimeUnit;
 
     use super::*;
 

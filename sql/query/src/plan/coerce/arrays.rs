@@ -67,8 +67,8 @@ impl Coercer<'_> {
         Ok(Expr::ScalarFunction(call))
     }
 
-    /// Converts numbers and arrays of numbers to a common element type. DataFusion's choice would add trailing zeros to
-    /// numerics.
+    /// Converts numbers or times, and arrays of them, to a common element type. DataFusion would add trailing zeros to
+    /// numerics, and take local times for UTC.
     pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
         let mut args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
         super::distant_times::drop_nanos_beside_distant(self, &mut args);
@@ -95,9 +95,8 @@ impl Coercer<'_> {
         }
         let elements: Vec<ExprType> =
             types.iter().map(|arg_type| ExprType::from_arrow(base_type(&arg_type.arrow))).collect();
-        let Some(element) = common_type("", &elements).ok().filter(|common| common.arrow.is_numeric()) else {
-            return Ok(args);
-        };
+        let is_converted = |common: &ExprType| common.arrow.is_numeric() || common.arrow.is_temporal();
+        let Some(element) = common_type("", &elements).ok().filter(is_converted) else { return Ok(args) };
         let convert = |(arg, from): (Expr, ExprType)| match from.is_unknown() {
             true => Ok(arg),
             false => self.convert(arg, &from, &ExprType::from_arrow(with_element_type(&from.arrow, &element.arrow))),

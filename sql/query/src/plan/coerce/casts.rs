@@ -78,6 +78,10 @@ impl Coercer<'_> {
                 return Ok(Expr::Cast(cast));
             }
             let value = self.convert(*cast.expr, &from, &to)?;
+            if to.arrow == DataType::Int64 {
+                // As a bare literal, a small bigint would count as an int.
+                return Ok(cast_to(value, to.arrow));
+            }
             // The elements of a numeric array keep the scale with which they were written.
             return Ok(match self.expr_type(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
                 Some(value_type) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &value_type, &to),
@@ -301,9 +305,7 @@ impl Coercer<'_> {
             return Ok(expr);
         }
 
-        // Arrow would not split a difference of times into days and hours.
-        let splits_days = matches!((&from.arrow, &to.arrow), (DataType::Duration(_), DataType::Interval(_)));
-        if splits_days || rounds_twice(&base_type(&from.arrow), &base_type(&to.arrow)) {
+        if needs_conversion(&from.arrow, &to.arrow) {
             return Ok(conversion(expr, to.pg, to.arrow.clone()));
         }
         let cast = Cast::new(Box::new(expr), to.arrow.clone());
@@ -396,7 +398,12 @@ impl Coercer<'_> {
 
 /// Returns the field of the parameter `id`, whose type has been inferred to be `to`.
 fn parameter_field(id: &str, to: &ExprType) -> Field {
-    if TypeLabel::Scalar(to.pg).is_json() || super::canonical_text::find_canonical_type(to.pg).is_some() {
+    // Arrow has one type for the elements of all arrays of strings.
+    let is_string_array = to.pg.element != 0 && base_type(&to.arrow).is_string();
+    if is_string_array
+        || TypeLabel::Scalar(to.pg).is_json()
+        || super::canonical_text::find_canonical_type(to.pg).is_some()
+    {
         return relations::field(id, to.pg, true);
     }
     let arrow = match &to.arrow {
@@ -452,17 +459,30 @@ fn cast_array(cast: Cast, from: &ExprType, to: &ExprType) -> Expr {
         return Expr::Cast(cast);
     }
     let arrow = with_element_type(&from.arrow, &target);
-    let is_rounded =
-        target.is_integer() && (given.is_floating() || given.is_decimal()) || rounds_twice(&given, &target);
+    let is_rounded = target.is_integer() && (given.is_floating() || given.is_decimal());
     if target == PgType::NUMERIC.arrow() && given.is_decimal() {
         *cast.expr
     } else if target == PgType::NUMERIC.arrow() && !given.is_null() {
         let texts = conversion(*cast.expr, PgType::TEXT, with_element_type(&from.arrow, &DataType::Utf8));
         conversion(texts, to.pg, with_element_type(&from.arrow, &NumericShape::VARIABLE.arrow()))
-    } else if is_rounded || given.is_string() != target.is_string() {
+    } else if is_rounded || given.is_string() != target.is_string() || needs_conversion(&from.arrow, &arrow) {
         conversion(*cast.expr, to.pg, arrow)
     } else {
         cast_to(*cast.expr, arrow)
+    }
+}
+
+/// Returns whether Arrow's cast between two types or arrays of them would give another value than PostgreSQL's.
+fn needs_conversion(from: &DataType, to: &DataType) -> bool {
+    use DataType::{Date32, Duration, Interval, Time64, Timestamp};
+    match (base_type(from), base_type(to)) {
+        // Arrow would not split a difference of times into days and hours.
+        (Duration(_), Interval(_)) => true,
+        // It knows no session. Single values get their zone from `cast_temporal`, in a form that scans recognize.
+        (given @ (Date32 | Timestamp(..)), target @ (Date32 | Timestamp(..) | Time64(_))) => {
+            list_ndims(from) > 0 && given != target
+        }
+        (given, target) => rounds_twice(&given, &target),
     }
 }
 

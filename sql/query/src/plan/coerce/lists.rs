@@ -54,7 +54,8 @@ impl Coercer<'_> {
         if self.arrow_type(array).is_some_and(|data_type| list_ndims(&data_type) > 1) {
             return Ok(call.func.call(vec![expr.clone(), flatten_function().call(vec![array.clone()])]));
         }
-        if self.arrow_type(array).is_some_and(|array| self.needs_doubles(expr, &base_type(&array))) {
+        let types = self.arrow_type(expr).zip(self.arrow_type(array));
+        if types.is_some_and(|(member, array)| self.compares_as_doubles(&member, &base_type(&array))) {
             return self.coerce_any(ScalarFunction {
                 args: vec![cast_to(expr.clone(), DataType::Float64), array.clone()],
                 ..call
@@ -70,7 +71,7 @@ impl Coercer<'_> {
 
         // The rest applies only to a constant array.
         let (Some(array), Some(operand_type)) = (literal_value(array), self.expr_type(expr)) else {
-            return self.coerce_arguments(call);
+            return self.coerce_computed_any(call);
         };
         let (values, item_type): (ArrayRef, _) = match &array {
             _ if array.is_null() => return Ok(Expr::Literal(ScalarValue::Boolean(None), None)),
@@ -111,11 +112,25 @@ impl Coercer<'_> {
         }
     }
 
-    /// Returns whether `operand` is a real that `=` compares with the type `other` as a double.
-    fn needs_doubles(&self, operand: &Expr, other: &DataType) -> bool {
+    /// Gives the value and the elements of `x = ANY(array)` one type, if equal values could differ between their types.
+    fn coerce_computed_any(&self, call: ScalarFunction) -> Result<Expr> {
+        let has_forms = |operand: &Expr| {
+            let element = self.arrow_type(operand).map(|given| base_type(&given));
+            element.is_some_and(|element| element.is_decimal() || element.is_floating() || element.is_temporal())
+        };
+        // A parameter becomes a constant, whose values a scan can look up if the column is not converted.
+        let is_constant_later = call.args[1].exists(|part| Ok(matches!(part, Expr::Placeholder(_))))?;
+        if is_constant_later || !call.args.iter().any(has_forms) {
+            return self.coerce_arguments(call);
+        }
+        Ok(call.func.call(self.unify_elements(call.args)?))
+    }
+
+    /// Returns whether one type is real and the other exact. `=` then compares doubles, not reals, their common type.
+    pub(super) fn compares_as_doubles(&self, left: &DataType, right: &DataType) -> bool {
+        let is_exact = |number: &DataType| number.is_decimal() || number.is_integer();
         !self.context.tdengine_functions
-            && (other.is_decimal() || other.is_integer())
-            && self.arrow_type(operand) == Some(DataType::Float32)
+            && matches!((left, right), (DataType::Float32, other) | (other, DataType::Float32) if is_exact(other))
     }
 
     /// Builds the membership test for a long list whose values must first be converted to the type of `expr`.
@@ -185,7 +200,7 @@ impl Coercer<'_> {
             return to_in_list(expr, list);
         };
         // PostgreSQL looks for a common type only if there are several constants, and otherwise uses `=`.
-        if types.iter().all(|item_type| self.needs_doubles(&expr, &item_type.arrow))
+        if types.iter().all(|item_type| self.compares_as_doubles(&expr_type.arrow, &item_type.arrow))
             && !types.is_empty()
             && list.iter().filter(|item| !varies_by_row(item)).count() < 2
         {

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::DataType;
+use datafusion::common::utils::base_type;
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::error::DataFusionError;
 use datafusion::functions_nested::expr_fn::array_compact;
@@ -27,7 +28,7 @@ use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
 use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, ROUND_TO_MICROS};
-use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
+use sql_functions::pg::{float_nullif, octet_length, print_elements_function, varying_lag_lead};
 use sql_functions::strict::make_strict;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{DisplayScale, NumericShape};
@@ -209,7 +210,7 @@ impl Coercer<'_> {
         exprs.into_iter().zip(&types).map(|(expr, expr_type)| self.convert(expr, expr_type, &to)).collect()
     }
 
-    /// Converts the join keys of USING and NATURAL as `=` would, if either key of a pair is a numeric or a CHAR(n).
+    /// Converts the join keys of USING and NATURAL as `=` would, if a pair has a numeric, a time or a CHAR(n).
     pub(super) fn unify_join_keys(&self, keys: &mut [(Expr, Expr)]) -> Result<()> {
         for (left, right) in keys {
             if let Some(model) = self.arrow_type(left) {
@@ -220,10 +221,13 @@ impl Coercer<'_> {
             {
                 (*left, *right) = (*equal.left, *equal.right);
             }
-            if [&*left, &*right].iter().any(|key| {
-                self.arrow_type(key)
-                    .is_some_and(|data_type| data_type.is_decimal() || matches!(data_type, DataType::Time64(_)))
-            }) && let Expr::BinaryExpr(equal) = self.coerce_binary(left.clone(), Operator::Eq, right.clone())?
+            let types = self.expr_type(left).zip(self.expr_type(right));
+            let needs_conversion = types.is_some_and(|(left, right)| {
+                let is_mixed_time = left.pg != right.pg && left.arrow.is_temporal();
+                is_mixed_time || [left, right].iter().any(|key| key.arrow.is_decimal() || key.pg == PgType::TIME)
+            });
+            if needs_conversion
+                && let Expr::BinaryExpr(equal) = self.coerce_binary(left.clone(), Operator::Eq, right.clone())?
             {
                 (*left, *right) = (*equal.left, *equal.right);
             }
@@ -351,6 +355,14 @@ impl Coercer<'_> {
             "array_append" | "array_prepend" | "array_concat" => {
                 return rebuild(self.unify_elements(args)?);
             }
+            "array_to_string" if let Some(array) = args.first_mut() => {
+                // DataFusion prints only these as PostgreSQL does.
+                let is_plain = |element: DataType| element.is_string() || element.is_integer() || element.is_null();
+                if !self.arrow_type(array).is_none_or(|given| is_plain(base_type(&given))) {
+                    *array = print_elements_function().call(vec![std::mem::take(array)]);
+                }
+                return rebuild(args);
+            }
             "array_remove_all" => {
                 return rebuild(args.into_iter().map(narrow_literal).collect());
             }
@@ -417,11 +429,14 @@ impl Coercer<'_> {
         let args = self.unify_nullif_arguments(args)?;
         let floats = args.iter().all(|arg| self.is_float(arg));
         let result = call(if floats { float_nullif() } else { general }, args);
-        // The result keeps the first argument's type if that is a numeric or a real, regardless of the type in which it
-        // was compared.
+        // The result keeps the first argument's type if that is a real, or a number of the kind in which it was
+        // compared.
         Ok(match (value_type, self.expr_type(&result).map(|expr_type| expr_type.arrow)) {
             (Some(value_type), Some(compared)) if value_type == compared => result,
             (Some(value_type), Some(compared)) if value_type.is_decimal() && compared.is_decimal() => {
+                cast_to(result, value_type)
+            }
+            (Some(value_type), Some(compared)) if value_type.is_signed_integer() && compared.is_signed_integer() => {
                 cast_to(result, value_type)
             }
             (Some(value_type @ DataType::Float32), _) => cast_to(result, value_type),
@@ -438,7 +453,7 @@ impl Coercer<'_> {
         };
         // Intervals are compared by their lengths, which are numbers.
         let is_interval = |side: &ExprType| matches!(side.arrow, DataType::Interval(_) | DataType::Duration(_));
-        match self.coerce_binary(left.clone(), Operator::Eq, right.clone())? {
+        match self.decode_hex_operands(self.coerce_binary(left.clone(), Operator::Eq, right.clone())?)? {
             Expr::BinaryExpr(binary) if binary.op == Operator::Eq && !is_interval(&left_type) => {
                 Ok(vec![*binary.left, *binary.right])
             }

@@ -297,7 +297,18 @@ impl Coercer<'_> {
 
     fn coerce_concatenation(&self, left: (Expr, ExprType), right: (Expr, ExprType)) -> Result<Expr> {
         let text = |side: &ExprType| side.is_unknown() || category(side.pg) == 'S' || side.arrow.is_string();
-        let other = |side: &ExprType| matches!(category(side.pg), 'N' | 'B' | 'D' | 'T') && !side.arrow.is_string();
+
+        // A literal beside bytes is bytes too. Beside text, bytes are printed like other values.
+        let is_bytea = |side: &ExprType| side.pg == PgType::BYTEA && !self.context.tdengine_functions;
+        if is_bytea(&left.1) && right.1.is_unknown() || left.1.is_unknown() && is_bytea(&right.1) {
+            let bytea = ExprType::from_arrow(DataType::Binary);
+            let [left, right] = [left, right].map(|(expr, given)| self.convert(expr, &given, &bytea));
+            return Ok(binary(left?, Operator::StringConcat, right?));
+        }
+        let has_text = text(&left.1) || text(&right.1);
+        let other = |side: &ExprType| {
+            matches!(category(side.pg), 'N' | 'B' | 'D' | 'T') && !side.arrow.is_string() || has_text && is_bytea(side)
+        };
         if other(&left.1) && other(&right.1) {
             return Err(undefined_operator(&left.1, "||", &right.1));
         }
@@ -574,7 +585,10 @@ impl Coercer<'_> {
             let differ = expr_type.arrow != given.arrow && !(expr_type.arrow.is_integer() && given.arrow.is_integer());
             let known = types.iter().all(|side| category(side.pg) != 'U' && !is_oid_name(side)) && !given.is_unknown();
             if differ && known {
-                let Ok(to) = common_type("", &types) else { return Err(undefined_operator(&expr_type, "=", &given)) };
+                let to = match self.compares_as_doubles(&expr_type.arrow, &given.arrow) {
+                    true => ExprType::from_arrow(DataType::Float64),
+                    false => common_type("", &types).map_err(|_| undefined_operator(&expr_type, "=", &given))?,
+                };
                 let plan = Arc::unwrap_or_clone(subquery.subquery);
                 let (expr, plan) = if distant_times::has_nanos(&to.arrow) && !expr_type.is_unknown() {
                     convert_in_subquery(self, *expr, &expr_type, plan, &to)?
