@@ -2,6 +2,8 @@
 
 use model::catalog::integrity::IntegrityChange;
 use model::catalog::{CatalogChange, CatalogOutcome};
+use model::schema::Relation;
+use model::schema::property::{Index, IndexKey};
 use model::{Catalog, Suid, feature_level};
 
 pub(super) fn apply(catalog: &mut Catalog, change: &IntegrityChange) -> CatalogOutcome {
@@ -46,7 +48,22 @@ pub(super) fn after_change(old: &Catalog, catalog: &mut Catalog, change: &Catalo
             integrity.validations.extend(opened.map(|suid| (suid, None)));
         }
     }
+    // 2.0 has corrected the results of some expressions, with which stored rows may now disagree.
+    if old.level < feature_level::RELEASE_2_0 && catalog.level >= feature_level::RELEASE_2_0 {
+        for database in catalog.databases.values() {
+            let tables = database.tables().filter(|table| has_constraint_expressions(table));
+            let writable = tables.filter(|table| catalog.check_writable(database.id, table.suid).is_ok());
+            integrity.validations.extend(writable.map(|table| (table.suid, None)));
+        }
+    }
     catalog.integrity = integrity;
+}
+
+fn has_constraint_expressions(table: &Relation) -> bool {
+    let is_computed = |index: &Index| {
+        index.predicate.is_some() || index.keys.iter().any(|key| matches!(key, IndexKey::Expression(_)))
+    };
+    table.checks().next().is_some() || table.indexes().any(|index| index.unique && is_computed(index))
 }
 
 fn enforces_constraints(catalog: &Catalog) -> bool {

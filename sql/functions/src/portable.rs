@@ -51,7 +51,6 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         &concatenation::TEXTCAT,
         &pg::NULL_FIELDS,
         &pg::nested_order::COMPARE,
-        &pg::nested_order::GREATER,
         &nanos::FLOOR_TO_NANOS,
         &nanos::CEIL_TO_NANOS,
         &nanos::EXACT_NANOS,
@@ -67,10 +66,9 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
     let built =
         [pg::octet_length(), pg::to_nanosecond_timestamp(), pg::as_double(), pg::as_decimal(), pg::flatten_function()];
     let built = (built.into_iter().chain(window::tick_conversions()))
-        .chain([true, false].map(pg::jsonb_extreme))
         .chain(units.map(pg::iso8601_function))
         .chain(units.map(pg::as_timestamp));
-    shared.cloned().chain(built.map(Arc::new)).chain([true, false].map(interval_compare::extreme_function)).collect()
+    shared.cloned().chain(built.map(Arc::new)).collect()
 }
 
 /// The values of a function that was built for one statement.

@@ -14,31 +14,11 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         RowFunction::new("__inet_masklen", "t", PgType::INT4, |_, args| Ok(Cell::Int(parse(&args[0])?.prefix.into()))),
         RowFunction::new("__inet_family", "t", PgType::INT4, |_, args| Ok(Cell::Int(parse(&args[0])?.family().into()))),
     ];
-    accessors
-        .map(RowFunction::udf)
-        .into_iter()
-        .chain([to_sort_key(), from_sort_key(), to_text(), test_containment()])
-        .collect()
+    accessors.map(RowFunction::udf).into_iter().chain([to_text(), test_containment()]).collect()
 }
 
 fn parse(value: &Cell) -> Result<Inet> {
     Inet::parse(text(value)?).map_err(to_datafusion)
-}
-
-/// Returns the function that computes [`Inet::sort_key`].
-pub fn to_sort_key() -> ScalarUDF {
-    RowFunction::new("__inet_key", "a", PgType::TEXT, |call, args| {
-        if call.fields[0].data_type().is_nested() {
-            return Err(to_datafusion(model::error!(FeatureNotSupported, "rows and arrays of inet cannot be ordered")));
-        }
-        Ok(parse(&args[0])?.sort_key().into())
-    })
-    .udf()
-}
-
-/// Returns the inverse of [`to_sort_key`].
-pub fn from_sort_key() -> ScalarUDF {
-    RowFunction::new("__inet_value", "t", PgType::INET, |_, args| Ok(text(&args[0])?.rsplit(' ').next().into())).udf()
 }
 
 /// Returns the cast to text, which always shows the prefix.

@@ -3,12 +3,14 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray, UInt64Array, make_comparator};
+use arrow::array::{
+    Array, ArrayRef, AsArray, ListArray, StringArray, StructArray, UInt64Array, make_comparator, new_empty_array,
+};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{SortOptions, cast, interleave, take};
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, plan_err};
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{ScalarUDF, TypeSignature};
 
 use super::arrays::{element_range, same_type};
 use super::batch_function::{BatchFunction, Body, ReturnFieldFn, plain_field};
@@ -16,6 +18,7 @@ use super::casts::enums::find_positions;
 use super::casts::type_label::TypeLabel;
 use super::json::ordering_keys;
 use super::scalar::Call;
+use super::system::system_values::parse_ctid;
 use crate::normal_form::normalize_values;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::inet::Inet;
@@ -35,7 +38,7 @@ const REPLACEMENTS: [(&str, &str, ReturnFieldFn, Body); 6] = [
 
 /// Returns all functions of this module.
 pub(super) fn functions() -> Vec<ScalarUDF> {
-    REPLACEMENTS.iter().filter_map(|(general, ..)| find_replacement(general)).collect()
+    REPLACEMENTS.iter().filter_map(|(general, ..)| find_replacement(general)).chain([sort_key_function()]).collect()
 }
 
 /// Returns the function that replaces the one named `general`.
@@ -73,33 +76,50 @@ pub fn build_keys(values: &ArrayRef, label: Option<&TypeLabel>) -> Result<ArrayR
     }
 }
 
-/// Like [`build_keys`], but the keys also have the order of an enum or of addresses.
+/// Like [`build_keys`], but the keys also have the order of an enum, of addresses or of a `ctid`.
 pub(crate) fn build_sort_keys(values: &ArrayRef, label: Option<&TypeLabel>) -> Result<ArrayRef> {
+    let Some(label) = label.filter(|label| label.find_ordered().is_some()) else { return build_keys(values, label) };
+    let retype = |field: &FieldRef, keys: &ArrayRef| Field::clone(field).with_data_type(keys.data_type().clone());
     if let Some(lists) = values.as_list_opt::<i32>() {
         let (item, offsets, elements, nulls) = lists.clone().into_parts();
-        let keys = build_sort_keys(&elements, label)?;
-        let item = Arc::unwrap_or_clone(item).with_data_type(keys.data_type().clone());
-        return Ok(Arc::new(ListArray::try_new(Arc::new(item), offsets, keys, nulls)?));
+        let keys = build_sort_keys(&elements, Some(label))?;
+        return Ok(Arc::new(ListArray::try_new(Arc::new(retype(&item, &keys)), offsets, keys, nulls)?));
     }
-    match label {
-        Some(TypeLabel::Enum(enum_type)) => {
-            Ok(Arc::new(find_positions(enum_type, &cast(values, &DataType::Utf8)?).map_err(to_datafusion)?))
-        }
-        Some(label) if *label == TypeLabel::INET => {
-            let addresses = cast(values, &DataType::Utf8)?;
-            let build_key = |text: &str| Inet::parse(text).map(|address| address.sort_key()).map_err(to_datafusion);
-            let keys = addresses.as_string::<i32>().iter().map(|text| text.map(build_key).transpose());
-            Ok(Arc::new(keys.collect::<Result<StringArray>>()?))
-        }
-        _ => build_keys(values, label),
+    if let Some(records) = values.as_struct_opt() {
+        let keys = records.columns().iter().enumerate().map(|(at, column)| build_sort_keys(column, label.field(at)));
+        let keys = keys.collect::<Result<Vec<_>>>()?;
+        let fields = records.fields().iter().zip(&keys).map(|(field, keys)| retype(field, keys)).collect();
+        return Ok(Arc::new(StructArray::try_new(fields, keys, records.nulls().cloned())?));
     }
+
+    let texts = cast(values, &DataType::Utf8)?;
+    let build_key: fn(&str) -> Result<String> = match label {
+        TypeLabel::Enum(enum_type) => return Ok(Arc::new(find_positions(enum_type, &texts).map_err(to_datafusion)?)),
+        TypeLabel::Ctid => |text| parse_ctid(text).map(|(block, offset)| format!("{block:019}{offset:019}")),
+        TypeLabel::Row { .. } => return Ok(texts),
+        _ => |text| Inet::parse(text).map(Inet::sort_key).map_err(to_datafusion),
+    };
+    let keys = texts.as_string::<i32>().iter().map(|text| text.map(build_key).transpose());
+    Ok(Arc::new(keys.collect::<Result<StringArray>>()?))
+}
+
+/// Returns the function that applies [`build_sort_keys`] to a labelled value.
+#[must_use]
+pub fn sort_key_function() -> ScalarUDF {
+    let key_type = |fields: &[FieldRef]| {
+        let no_values = new_empty_array(fields[0].data_type());
+        plain_field(build_sort_keys(&no_values, TypeLabel::from_field(&fields[0]).as_ref())?.data_type().clone())
+    };
+    BatchFunction::immutable("__sort_key", TypeSignature::Any(1), key_type, |call, args, _, _| {
+        build_sort_keys(&args[0], read_label(call).as_ref())
+    })
 }
 
 /// Implements `greatest` or `least`. Of equal values, the first is returned.
 fn choose_extreme(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef, is_greatest: bool) -> Result<ArrayRef> {
     let label = read_label(call);
     let values = args.iter().map(|given| cast(given, result.data_type())).collect::<Result<Vec<_>, _>>()?;
-    let keys = values.iter().map(|given| build_keys(given, label.as_ref())).collect::<Result<Vec<_>>>()?;
+    let keys = values.iter().map(|given| build_sort_keys(given, label.as_ref())).collect::<Result<Vec<_>>>()?;
 
     let mut chosen: Vec<(usize, usize)> = (0..values[0].len()).map(|row| (0, row)).collect();
     let options = SortOptions { descending: false, nulls_first: false };

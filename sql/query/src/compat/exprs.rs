@@ -4,13 +4,14 @@
 use std::collections::HashSet;
 
 use sqlparser::ast::{
-    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    ObjectName, OrderByExpr, SelectItem, UnaryOperator, Value, ValueWithSpan, Values,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArguments, Ident, ObjectName, OrderByExpr, Query, SelectItem, SetExpr, UnaryOperator, Value, ValueWithSpan,
+    Values,
 };
 
 use super::rows::to_record;
 use super::{aggregates, casts, datetime, json, numbers, system_name, tables};
-use sql_functions::pg::{COMPARED_ARRAY, QUANTIFIED, parse_number, values_marker};
+use sql_functions::pg::{AS_NULLABLE, COMPARED_ARRAY, QUANTIFIED, parse_number, values_marker};
 use syntax::build::{arguments, as_string_literal, call, cast, is_placeholder, number, take, text};
 
 /// Rewrites one expression in place if it uses PostgreSQL syntax that DataFusion lacks or evaluates differently. Its
@@ -44,15 +45,8 @@ pub(super) fn rewrite(expr: &mut Expr) {
         Expr::RLike { negated, expr: inner, pattern, .. } => Some(rewrite_regexp(*negated, inner, pattern)),
         Expr::Tuple(fields) => super::rows::spell_out_row(fields),
         Expr::Collate { expr: inner, .. } => Some(take(inner)),
-        Expr::Function(function) if ranking_result_type(function).is_some() => {
-            ranking_result_type(function).map(|data_type| cast(take(expr), data_type))
-        }
-        Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_position") => {
-            Some(cast(take(expr), DataType::Int(None)))
-        }
-        Expr::Function(function) if system_name(&function.name).as_deref() == Some("array_positions") => {
-            let element = Box::new(DataType::Int(None));
-            Some(cast(take(expr), DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(element, None))))
+        Expr::Function(function) if let Some(data_type) = find_result_type(function) => {
+            Some(cast(take(expr), data_type))
         }
         Expr::Cast { expr: inner, data_type, kind: CastKind::Cast | CastKind::DoubleColon, .. } => {
             let cast = casts::rewrite(inner, data_type);
@@ -457,11 +451,11 @@ pub(super) fn mark_values(values: &mut Values) {
             continue;
         }
         let has_one_kind = kinds.len() <= 1;
-        // Strings and parameters take the type of the first expression beside them.
-        let mut needs_type = kinds.iter().all(|kind| "*t?".contains(*kind));
+        // Until the column has its final type, it has that of its first expression, or else of its widest kind of number.
+        let mut deciding_kind = "*ni".chars().find(|kind| kinds.contains(kind));
         for expr in values.rows.iter_mut().filter_map(|row| row.content.get_mut(at)) {
             let inner = take(expr);
-            let args = if has_one_kind || kind(&inner) == '*' && std::mem::take(&mut needs_type) {
+            let args = if has_one_kind || deciding_kind.take_if(|deciding| *deciding == kind(&inner)).is_some() {
                 vec![inner]
             } else {
                 vec![inner, number(0)]
@@ -471,12 +465,35 @@ pub(super) fn mark_values(values: &mut Values) {
     }
 }
 
-/// Returns PostgreSQL's result type for counting functions such as `row_number`, which are unsigned in DataFusion.
-fn ranking_result_type(function: &Function) -> Option<DataType> {
+/// Returns PostgreSQL's result type for the functions that count, which are unsigned in DataFusion.
+fn find_result_type(function: &Function) -> Option<DataType> {
     match system_name(&function.name)?.as_str() {
         "row_number" | "rank" | "dense_rank" | "regr_count" => Some(DataType::BigInt(None)),
-        "ntile" => Some(DataType::Int(None)),
+        "ntile" | "array_position" => Some(DataType::Int(None)),
+        "array_positions" => {
+            Some(DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::Int(None)), None)))
+        }
         _ => None,
+    }
+}
+
+/// Wraps the subqueries in the select lists of recursive terms in a function. DataFusion casts those lists to the
+/// provisional types of the other term, and would put the cast inside a subquery, where coercion could not remove it.
+pub(super) fn wrap_recursive_subqueries(query: &mut Query) {
+    for cte in query.with.iter_mut().filter(|with| with.recursive).flat_map(|with| &mut with.cte_tables) {
+        let SetExpr::SetOperation { right, .. } = cte.query.body.as_mut() else { continue };
+        let mut term = right.as_mut();
+        while let SetExpr::Query(inner) = term {
+            term = &mut inner.body;
+        }
+        let SetExpr::Select(select) = term else { continue };
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(value) | SelectItem::ExprWithAlias { expr: value, .. } = item
+                && matches!(syntax::build::strip_parentheses(value), Expr::Subquery(_))
+            {
+                *value = call(AS_NULLABLE, vec![take(value)]);
+            }
+        }
     }
 }
 

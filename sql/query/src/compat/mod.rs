@@ -97,6 +97,7 @@ impl VisitorMut for CompatRewriter<'_> {
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<model::Error> {
+        exprs::wrap_recursive_subqueries(query);
         let mut bodies = vec![query.body.as_mut()];
         while let Some(body) = bodies.pop() {
             match body {

@@ -104,6 +104,7 @@ const SIGNATURES: &[Signature] = &[
     passes_type("make_array", &[Element]),
     passes_type("array_concat", &[Array]),
     passes_type("array_append pg_array_remove array_remove_all array_replace_all", &[Array, Element]),
+    passes_type("pg_keyed_array_remove pg_keyed_array_replace", &[Array, Element]),
     passes_type("array_prepend", &[Element, Array]),
     takes("array_position array_positions", &[Array, Element, INT]),
     takes("array_length array_lower array_upper", &[Any, INT]),

@@ -709,7 +709,7 @@ pub(crate) fn register_functions(
         .into_iter()
         .chain(sql_functions::timeseries::scalar_functions())
         .chain(sql_functions::row_key::functions())
-        .chain(sql_functions::pg::casts::enums::functions())
+        .chain([sql_functions::pg::casts::enums::cast_function()])
     {
         state.register_udf(Arc::new(function))?;
     }

@@ -21,7 +21,7 @@ use sqlparser::ast;
 use super::types::ExprType;
 use crate::compat::signatures::{Parameter, Signature};
 use crate::tree::{PlanTree, Tree, rewrite_expressions};
-use sql_functions::pg::json_operators;
+use sql_functions::pg::{NORMALIZE_FLOAT, json_operators};
 use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
 use syntax::visit::{Visit, Visitor, for_each_expr};
@@ -254,6 +254,7 @@ fn without_cast(expr: &Expr) -> &Expr {
     match expr {
         Expr::Alias(alias) => without_cast(&alias.expr),
         Expr::Cast(cast) => without_cast(&cast.expr),
+        Expr::ScalarFunction(call) if call.name() == NORMALIZE_FLOAT => without_cast(&call.args[0]),
         other => other,
     }
 }

@@ -16,6 +16,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 use datafusion::prelude::SessionConfig;
 use model::Result;
+use sql_context::memory::query_context::with_planning_pool;
 
 use super::runtime::query_state::QueryState;
 use crate::plan::rule_order::{self, RuleSet, optimize_plan};
@@ -48,7 +49,8 @@ impl ExtendedPlanner {
             Arc::new(sharing::BarrierPlanner),
         ]);
         let plan = rule_order::prepare_physical_planning(logical_plan, self.joins, session.execution_props())?;
-        planner.create_physical_plan(&plan, session).await
+        // The planner evaluates the rows of VALUES, which need not be as small as other constants.
+        with_planning_pool(&session.runtime_env().memory_pool, planner.create_physical_plan(&plan, session)).await
     }
 }
 

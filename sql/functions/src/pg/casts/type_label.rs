@@ -119,6 +119,15 @@ impl TypeLabel {
         self.contains_jsonb() || self.contains_char()
     }
 
+    /// Returns this label or that of a field at any depth, if its type is held as text but does not sort as text.
+    pub fn find_ordered(&self) -> Option<&Self> {
+        match self {
+            Self::Enum(_) | Self::Ctid => Some(self),
+            Self::Scalar(_) | Self::Char(_) => (*self == Self::INET).then_some(self),
+            Self::Row { fields, .. } => fields.iter().flatten().find_map(Self::find_ordered),
+        }
+    }
+
     /// Returns the type label of the field at index `at` of a composite value. Returns `None` if that field has none,
     /// or if the value is not composite.
     pub fn field(&self, at: usize) -> Option<&Self> {

@@ -30,7 +30,6 @@ use super::arrays::parse_array;
 use super::batch_function::BatchFunction;
 use super::scalar::{Call, Cell, RowFunction, text};
 pub use ordering::encode_key;
-pub use ordering::jsonb_extreme;
 pub use ordering::ordering_key;
 pub(super) use ordering::ordering_keys;
 use sql_context::catalogs::relations::field;

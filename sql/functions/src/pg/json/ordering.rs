@@ -29,18 +29,6 @@ pub fn ordering_key() -> &'static Arc<ScalarUDF> {
     &KEY
 }
 
-/// Returns the function `greatest` or `least` for jsonb.
-pub fn jsonb_extreme(greatest: bool) -> ScalarUDF {
-    match greatest {
-        true => {
-            BatchFunction::udf("pg_jsonb_greatest", same_type, |_, args, count, _| choose_extreme(args, count, true))
-        }
-        false => {
-            BatchFunction::udf("pg_jsonb_least", same_type, |_, args, count, _| choose_extreme(args, count, false))
-        }
-    }
-}
-
 /// Returns the function `pg_distinct_elements(array, descending, nulls_first)`, which sorts an array and
 /// removes equal values. It is applied after `array_agg(DISTINCT …)`, which has no order, and keeps both `1.0` and
 /// `1` in `jsonb`.
@@ -117,17 +105,6 @@ pub(in crate::pg) fn ordering_keys(values: &ArrayRef, label: &TypeLabel) -> Resu
             Arc::new(keys.collect::<Result<StringArray>>()?)
         }
     })
-}
-
-fn choose_extreme(args: &[ArrayRef], count: usize, greatest: bool) -> Result<ArrayRef> {
-    let texts = args.iter().map(|arg| cast(arg, &DataType::Utf8)).collect::<Result<Vec<_>, _>>()?;
-    let choose = |row| {
-        let given =
-            texts.iter().filter(|column| column.is_valid(row)).map(|column| column.as_string::<i32>().value(row));
-        let keyed = given.map(|text| Ok((encode_key(text)?, text))).collect::<Result<Vec<_>>>()?;
-        Ok(keyed.into_iter().min_by(|a, b| if greatest { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) }).map(|entry| entry.1))
-    };
-    Ok(Arc::new((0..count).map(choose).collect::<Result<StringArray>>()?))
 }
 
 /// Converts a jsonb value to a text that sorts as the value does.

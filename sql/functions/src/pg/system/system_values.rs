@@ -43,7 +43,7 @@ pub(crate) fn functions() -> Vec<ScalarUDF> {
     functions.map(RowFunction::udf).into()
 }
 
-fn parse_ctid(ctid: &str) -> Result<(i64, i64)> {
+pub(in crate::pg) fn parse_ctid(ctid: &str) -> Result<(i64, i64)> {
     let number = |digits: &str| digits.trim().parse().ok().filter(|number: &i64| *number >= 0);
     let parse = || {
         let (block, offset) = ctid.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
@@ -54,24 +54,6 @@ fn parse_ctid(ctid: &str) -> Result<(i64, i64)> {
 
 fn invalid_ctid(ctid: &str) -> DataFusionError {
     to_datafusion(model::error!(InvalidTextRepresentation, "invalid input syntax for type tid: \"{ctid}\""))
-}
-
-/// Returns the function that pads the numbers of a `ctid`, so that it sorts as text.
-pub fn ctid_to_sort_key() -> ScalarUDF {
-    RowFunction::new("__ctid_key", "t", PgType::TEXT, |_, args| {
-        let (block, offset) = parse_ctid(text(&args[0])?)?;
-        Ok(format!("({block:019},{offset:019})").into())
-    })
-    .udf()
-}
-
-/// Returns the inverse of [`ctid_to_sort_key`].
-pub fn ctid_from_sort_key() -> ScalarUDF {
-    RowFunction::new("__ctid_value", "t", PgType::TEXT, |_, args| {
-        let (block, offset) = parse_ctid(text(&args[0])?)?;
-        Ok(format!("({block},{offset})").into())
-    })
-    .udf()
 }
 
 /// Returns the names (`part` 0) or the values (`part` 1) of an array of `name=value`.

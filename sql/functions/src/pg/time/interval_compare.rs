@@ -2,14 +2,13 @@
 
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, Decimal128Array, IntervalMonthDayNanoArray};
-use arrow::datatypes::{DataType, FieldRef, IntervalMonthDayNano};
-use datafusion::common::Result;
+use arrow::array::Decimal128Array;
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::logical_expr::TypeSignature;
 use model::types::interval::length_nanos;
 
-use super::datetime_ops::{INTERVAL, to_intervals};
+use super::datetime_ops::to_intervals;
 use crate::pg::batch_function::{BatchFunction, plain_field};
 
 static LENGTH: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
@@ -24,28 +23,4 @@ static LENGTH: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 /// Returns the function that computes an interval's sort key, so that intervals are ordered as in PostgreSQL.
 pub fn length_function() -> &'static Arc<ScalarUDF> {
     &LENGTH
-}
-
-/// Returns the function that selects the longest or shortest of its non-NULL interval arguments. On a tie it selects
-/// the first.
-pub fn extreme_function(greatest: bool) -> Arc<ScalarUDF> {
-    let create =
-        |name, body| BatchFunction::immutable(name, TypeSignature::VariadicAny, |_| plain_field(INTERVAL), body);
-    Arc::new(match greatest {
-        true => create("longest", |_, arrays, count, _| select_extremes(arrays, count, true)),
-        false => create("shortest", |_, arrays, count, _| select_extremes(arrays, count, false)),
-    })
-}
-
-fn select_extremes(arrays: &[ArrayRef], count: usize, greatest: bool) -> Result<ArrayRef> {
-    let columns = arrays.iter().map(to_intervals).collect::<Result<Vec<_>>>()?;
-    let better = |left: IntervalMonthDayNano, right: IntervalMonthDayNano| match greatest {
-        true => length_nanos(right) > length_nanos(left),
-        false => length_nanos(right) < length_nanos(left),
-    };
-    let best_in_row = |row: usize| {
-        let given = columns.iter().filter(|column| column.is_valid(row)).map(|column| column.value(row));
-        given.reduce(|left, right| if better(left, right) { right } else { left })
-    };
-    Ok(Arc::new((0..count).map(best_in_row).collect::<IntervalMonthDayNanoArray>()))
 }

@@ -15,7 +15,9 @@ use super::{Coercer, narrow_literal};
 use crate::plan::types::{ExprType, common_type};
 use sql_context::error::to_datafusion;
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label};
-use sql_functions::pg::{ArrayLiteral, conversion, numeric, vector_to_array, with_element_type};
+use sql_functions::pg::{
+    ArrayLiteral, conversion, numeric, print_elements_function, vector_to_array, with_element_type,
+};
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::NumericShape;
 
@@ -143,7 +145,7 @@ impl Coercer<'_> {
     pub(super) fn coerce_compared_array(&self, mut marker: ScalarFunction) -> Result<Expr> {
         let types: Vec<_> = marker.args.iter().map(|arg| self.expr_type(arg)).collect();
         let [Some(member), Some(array)] = types.as_slice() else { return Ok(Expr::ScalarFunction(marker)) };
-        let element = if member.is_unknown() { PgType::TEXT } else { member.pg };
+        let element = if member.is_unknown() || member.pg == PgType::VARCHAR { PgType::TEXT } else { member.pg };
         match element.array_type() {
             _ if list_ndims(&array.arrow) > 0 => Ok(marker.args.swap_remove(1)),
             Some(pg) if array.is_unknown() => {
@@ -181,6 +183,17 @@ impl Coercer<'_> {
             _ => Ok(operand),
         }
     }
+}
+
+/// Prints the elements in the first argument of `array_to_string`, unless DataFusion prints them as PostgreSQL does.
+pub(super) fn print_elements(coercer: &Coercer<'_>, mut args: Vec<Expr>) -> Vec<Expr> {
+    let is_plain = |element: DataType| element.is_string() || element.is_integer() || element.is_null();
+    if let Some(array) = args.first_mut()
+        && !coercer.arrow_type(array).is_none_or(|given| is_plain(base_type(&given)))
+    {
+        *array = print_elements_function().call(vec![std::mem::take(array)]);
+    }
+    args
 }
 
 /// Converts an `int2vector` or `oidvector` to an ordinary array.

@@ -73,20 +73,7 @@ impl Coercer<'_> {
         };
 
         if from.is_unknown() && !matches!(*cast.expr, Expr::Placeholder(_)) && !to.pg.is_oid_alias() {
-            if matches!(cast.expr.as_ref(), Expr::Literal(..)) && to.arrow.is_string() {
-                // Keep a cast to text, so that the literal's type is no longer unknown.
-                return Ok(Expr::Cast(cast));
-            }
-            let value = self.convert(*cast.expr, &from, &to)?;
-            if to.arrow == DataType::Int64 {
-                // As a bare literal, a small bigint would count as an int.
-                return Ok(cast_to(value, to.arrow));
-            }
-            // The elements of a numeric array keep the scale with which they were written.
-            return Ok(match self.expr_type(&value).filter(|_| to.pg.element == PgType::NUMERIC.oid) {
-                Some(value_type) => cast_array(Cast { expr: Box::new(value), field: cast.field }, &value_type, &to),
-                None => value,
-            });
+            return cast_untyped(self, cast, &to);
         }
         if from.is_unknown() {
             return Ok(Expr::Cast(cast));
@@ -394,6 +381,24 @@ impl Coercer<'_> {
             other => Ok(other),
         }
     }
+}
+
+/// Coerces the cast of a quoted literal or of NULL.
+fn cast_untyped(coercer: &Coercer<'_>, cast: Cast, to: &ExprType) -> Result<Expr> {
+    if matches!(cast.expr.as_ref(), Expr::Literal(..)) && to.arrow.is_string() {
+        // Keep a cast to text, so that the literal's type is no longer unknown.
+        return Ok(Expr::Cast(cast));
+    }
+    let value = coercer.convert(*cast.expr, &ExprType::unknown(), to)?;
+    Ok(match coercer.expr_type(&value) {
+        // As a bare literal, a small bigint would count as an int.
+        _ if to.arrow == DataType::Int64 => cast_to(value, DataType::Int64),
+        // The elements of a numeric array keep the scale with which they were written.
+        Some(value_type) if to.pg.element == PgType::NUMERIC.oid => {
+            cast_array(Cast { expr: Box::new(value), field: cast.field }, &value_type, to)
+        }
+        _ => value,
+    })
 }
 
 /// Returns the field of the parameter `id`, whose type has been inferred to be `to`.

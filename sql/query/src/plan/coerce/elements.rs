@@ -1,19 +1,15 @@
 //! Makes arrays and records compare by the values of their elements: `{0}` equals `{-0}`, `{1 day}` equals
 //! `{24 hours}`, and `{NULL}` is greater than both.
 
-use std::sync::Arc;
-
 use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, LogicalPlan, Operator, Projection, lit};
+use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, Operator, lit};
 
 use super::Coercer;
 use super::bytea::{any_operand, compares_operands};
+use super::keys::{map_compared, to_normal_form};
 use super::operators::{binary, call};
-use crate::tree::Tree;
-use sql_functions::pg::nested_order::{COMPARE, GREATER};
-use sql_functions::pg::{NORMALIZE_FLOAT, float_normalizer};
+use sql_functions::pg::nested_order::COMPARE;
 
 /// The functions that compare elements. DataFusion evaluates `x < ALL(array)` with the last two.
 const COMPARING_FUNCTIONS: [&str; 6] =
@@ -32,13 +28,7 @@ pub(super) fn needs_normal_form(data_type: &DataType) -> bool {
     }
 }
 
-/// Returns whether equal values of a type can differ in their bits. Floats are left to [`super::zeros`].
-fn has_forms(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_)) || needs_normal_form(data_type)
-}
-
-/// Rewrites an inequality, a BETWEEN or a `greatest` of arrays or records, so that a NULL inside them counts as the
-/// greatest value.
+/// Rewrites an inequality or a BETWEEN of arrays or records, so that a NULL inside them is the greatest value.
 pub(super) fn order_nulls_last(coercer: &Coercer<'_>, expr: Expr) -> Expr {
     use Operator::{Gt, GtEq, Lt, LtEq};
     let is_nested = |operand: &Expr| coercer.arrow_type(operand).is_some_and(|data_type| data_type.is_nested());
@@ -55,18 +45,7 @@ pub(super) fn order_nulls_last(coercer: &Coercer<'_>, expr: Expr) -> Expr {
             let both = compare(*expr.clone(), GtEq, *low).and(compare(*expr, LtEq, *high));
             if negated { !both } else { both }
         }
-        Expr::ScalarFunction(greatest) if greatest.name() == "greatest" && greatest.args.iter().all(is_nested) => {
-            greatest.args.into_iter().reduce(|left, right| call(&GREATER, vec![left, right])).unwrap_or_default()
-        }
         other => other,
-    }
-}
-
-/// Wraps a value in the function that makes equal values identical, unless that has been done.
-pub(super) fn to_normal_form(value: Expr) -> Expr {
-    match &value {
-        Expr::ScalarFunction(normalized) if normalized.name() == NORMALIZE_FLOAT => value,
-        _ => call(float_normalizer(), vec![value.unalias()]),
     }
 }
 
@@ -77,32 +56,28 @@ impl Coercer<'_> {
     }
 
     /// Normalizes the coerced operands of an expression that compares arrays or their elements.
-    pub(super) fn compare_elements(&self, mut expr: Expr) -> Result<Expr> {
-        let needs_form = |value: &Expr| self.arrow_type(value).is_some_and(|data_type| has_forms(&data_type));
-        match &mut expr {
+    pub(super) fn compare_elements(&self, expr: Expr) -> Result<Expr> {
+        let has_type =
+            |value: &Expr, is_wanted: fn(&DataType) -> bool| self.arrow_type(value).as_ref().is_some_and(is_wanted);
+        let has_forms = |given: &DataType| matches!(given, DataType::Interval(_)) || needs_normal_form(given);
+        match &expr {
             Expr::ScalarFunction(call) if COMPARING_FUNCTIONS.contains(&call.name()) => {}
-            Expr::InSubquery(test) if needs_form(&test.expr) => {
-                let rows = Arc::clone(&test.subquery.subquery);
-                let keys = rows.schema().columns().into_iter().map(Expr::Column).map(to_normal_form).collect();
-                test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
-                *test.expr = to_normal_form(std::mem::take(&mut test.expr));
-                return Ok(expr);
-            }
-            Expr::Case(Case { expr: Some(subject), when_then_expr, .. }) if needs_form(subject) => {
-                for compared in when_then_expr.iter_mut().map(|(when, _)| when).chain([subject]) {
-                    **compared = to_normal_form(std::mem::take(compared));
-                }
-                return Ok(expr);
+            Expr::InSubquery(test) if has_type(&test.expr, has_forms) => return map_compared(expr, to_normal_form),
+            // Unlike a join, a CASE tells 0 from -0.
+            Expr::Case(Case { expr: Some(subject), .. })
+                if has_type(subject, has_forms) || has_type(subject, DataType::is_floating) =>
+            {
+                return map_compared(expr, to_normal_form);
             }
             other if compares_operands(other) => {}
             _ => return Ok(expr),
         }
-        if !any_operand(&expr, |operand| self.arrow_type(operand).is_some_and(|given| given.is_nested()))? {
+        if !any_operand(&expr, |operand| has_type(operand, DataType::is_nested))? {
             return Ok(expr);
         }
         if !any_operand(&expr, |operand| self.needs_normal_form(operand))? {
             return self.compare_jsonb(expr);
         }
-        expr.map_children(|operand| Ok(Transformed::yes(to_normal_form(operand)))).data()
+        map_compared(expr, to_normal_form)
     }
 }

@@ -1,17 +1,15 @@
 //! Type coercion for JSON operators and casts. It runs after [`super::labels`] has determined which values are JSON.
 
-use std::sync::Arc;
-
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit, when};
+use datafusion::logical_expr::{Case, Expr, Operator, lit, when};
 use model::error;
 
 use super::Coercer;
 use super::fields::field_of;
-use super::keys::order_elements;
+use super::keys::{map_compared, order_elements};
 use super::operators::{call, is_comparison};
 use crate::plan::types::ExprType;
 use crate::tree::Tree;
@@ -66,26 +64,14 @@ impl Coercer<'_> {
                 return self.compare_operands(expr);
             }
             Expr::Between(_) | Expr::InList(_) => return self.compare_operands(expr),
-            Expr::Case(case) => {
-                if let Some(label) = case.expr.as_ref().and_then(|operand| self.jsonb_label(operand)) {
-                    for operand in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
-                        **operand = build_ordering_key(std::mem::take(operand), &label);
-                    }
-                }
+            Expr::Case(Case { expr: Some(subject), .. }) if let Some(label) = self.jsonb_label(subject) => {
+                return map_compared(expr, |value| build_ordering_key(value, &label));
             }
-            Expr::InSubquery(test) => {
-                let rows = Arc::clone(&test.subquery.subquery);
-                let label = rows.schema().fields().first().and_then(|field| TypeLabel::from_field(field));
-                if let Some(label) = label.filter(TypeLabel::contains_jsonb) {
-                    let keys = rows
-                        .schema()
-                        .columns()
-                        .into_iter()
-                        .map(|column| build_ordering_key(Expr::Column(column), &label))
-                        .collect();
-                    test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
-                    *test.expr = build_ordering_key(std::mem::take(&mut test.expr), &label);
-                }
+            Expr::InSubquery(test)
+                if let Some(field) = test.subquery.subquery.schema().fields().first()
+                    && let Some(label) = TypeLabel::from_field(field).filter(TypeLabel::contains_jsonb) =>
+            {
+                return map_compared(expr, |value| build_ordering_key(value, &label));
             }
             _ => {}
         }

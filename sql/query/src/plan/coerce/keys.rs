@@ -1,13 +1,22 @@
-//! Handles values that are equal in SQL but that DataFusion distinguishes: 24 hours and one day, `1` and `1.0` in
-//! `jsonb`, and a CHAR(n) with and without padding.
+//! Replaces the values that are compared with keys, where SQL and DataFusion differ on their equality or order.
 //!
-//! Sorting, grouping and selecting by such values uses a derived key that is identical for equal values.
+//! | Type | The difference |
+//! |---|---|
+//! | `jsonb` | `1` equals `1.0`, and numbers sort by value. |
+//! | `interval` | 24 hours equal one day. |
+//! | CHAR(n) | Padding does not count. |
+//! | Floats | 0 equals -0. DataFusion agrees in operators, groups and joins, but not in sorts and sets. |
+//! | Enums, `inet` and `ctid` | They are equal as text, but have an order of their own. |
+//! | Arrays and records | They follow their elements, among which NULL is the greatest. |
+//!
+//! Start reading at [`Coercer::comparison_key`]. [`for_each_key`] and [`map_compared`] find the places that compare.
 
+use std::mem::take;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{DataType, Field};
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::utils::list_ndims;
+use datafusion::common::utils::{list_ndims, normalize_float_zero_scalar};
 use datafusion::common::{Column, Result, ScalarValue};
 use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
 use datafusion::logical_expr::expr::{AggregateFunction, ScalarFunction, Sort};
@@ -17,99 +26,163 @@ use datafusion::logical_expr::{
 };
 
 use super::Coercer;
-use super::elements::{needs_normal_form, to_normal_form};
+use super::elements::needs_normal_form;
 use super::json::{build_ordering_key, read_label};
 use super::operators::call;
-use super::ordered_text::TextOrder;
-use super::padding::{find_char_label, is_padded, unpad};
+use super::padding::{find_char_label, is_padded};
 use crate::plan::types::ExprType;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::aggregate::{distinct_intervals, irreversible};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
-use sql_functions::pg::time::interval_compare::{extreme_function, length_function};
-use sql_functions::pg::{conversion, jsonb_extreme, keyed_values};
+use sql_functions::pg::time::interval_compare::length_function;
+use sql_functions::pg::{NORMALIZE_FLOAT, conversion, float_normalizer, keyed_values};
 use syntax::pgtype::PgType;
 
-fn is_interval(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Interval(_))
+/// The reason for which a value is compared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The equality of groups and joins.
+    Match,
+    /// The equality of the members of a set.
+    Set,
+    /// An order in which equal values must tie.
+    Order,
+    /// An order whose ties may come in any sequence. A float stays a plain column, so that a scan can provide it.
+    FinalOrder,
+}
+
+/// Visits the keys of an ORDER BY.
+fn for_each_sort_key(order: &mut [Sort], visit: &mut impl FnMut(&mut Expr, Purpose)) {
+    let Some((last, earlier)) = order.split_last_mut() else { return };
+    earlier.iter_mut().for_each(|sort| visit(&mut sort.expr, Purpose::Order));
+    visit(&mut last.expr, Purpose::FinalOrder);
+}
+
+/// Visits the keys of a sort or DISTINCT ON.
+fn for_each_key(node: &mut LogicalPlan, mut visit: impl FnMut(&mut Expr, Purpose)) {
+    match node {
+        LogicalPlan::Sort(sort) => for_each_sort_key(&mut sort.expr, &mut visit),
+        // Its own keys must remain equal to the first sort keys.
+        LogicalPlan::Distinct(Distinct::On(distinct)) => {
+            let sorted = distinct.sort_expr.iter_mut().flatten().map(|sort| &mut sort.expr);
+            let count = distinct.on_expr.len();
+            distinct.on_expr.iter_mut().chain(sorted.take(count)).for_each(|key| visit(key, Purpose::Order));
+            let further = distinct.sort_expr.as_mut().and_then(|order| order.get_mut(count..));
+            for_each_sort_key(further.unwrap_or_default(), &mut visit);
+        }
+        _ => {}
+    }
+}
+
+/// Replaces each value that an expression compares: the subject and the WHEN values of a CASE, both sides of
+/// `x IN (SELECT …)`, or all operands of anything else.
+pub(super) fn map_compared(mut expr: Expr, build_key: impl Fn(Expr) -> Expr) -> Result<Expr> {
+    match &mut expr {
+        Expr::Case(case) => {
+            let compared = case.when_then_expr.iter_mut().map(|(when, _)| when).chain(&mut case.expr);
+            compared.for_each(|value| **value = build_key(take(value)));
+        }
+        Expr::InSubquery(test) => {
+            let rows = Arc::clone(&test.subquery.subquery);
+            let keys = rows.schema().columns().into_iter().map(Expr::Column).map(&build_key).collect();
+            test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
+            *test.expr = build_key(take(&mut test.expr));
+        }
+        _ => return expr.map_children(|operand| Ok(Transformed::yes(build_key(operand)))).data(),
+    }
+    Ok(expr)
+}
+
+/// Makes equal floats, intervals, or arrays and records of them identical, and keeps their type.
+pub(super) fn to_normal_form(value: Expr) -> Expr {
+    match value {
+        Expr::Literal(number, metadata) if number.data_type().is_floating() => {
+            Expr::Literal(normalize_float_zero_scalar(number), metadata)
+        }
+        Expr::ScalarFunction(ref normalized) if normalized.name() == NORMALIZE_FLOAT => value,
+        _ => call(float_normalizer(), vec![value.unalias()]),
+    }
+}
+
+/// Returns the key of a value whose type has an order of its own.
+pub(super) fn build_sort_key(value: Expr, label: &TypeLabel) -> Expr {
+    let value = attach_label(order_elements(value.unalias(), label), label.clone());
+    keyed_values::sort_key_function().call(vec![value])
 }
 
 impl Coercer<'_> {
-    fn returns_interval(&self, expr: &Expr) -> bool {
-        self.arrow_type(expr).as_ref().is_some_and(is_interval)
-    }
-
-    /// Returns a normalized form of `expr` for sorting or grouping, in which values that SQL considers equal, such as
-    /// 24 hours and one day, are identical.
-    pub(super) fn sort_key(&self, expr: Expr) -> Expr {
-        match read_label(&expr, self.schema).filter(TypeLabel::needs_key) {
-            Some(label) if self.needs_normal_form(&expr) => to_normal_form(build_ordering_key(expr.unalias(), &label)),
-            Some(label) => build_ordering_key(expr.unalias(), &label),
-            None if let Some(order) = self.text_order(&expr) => order.encode_key(expr.unalias()),
-            None if self.returns_interval(&expr) => call(length_function(), vec![expr]),
-            None if self.needs_normal_form(&expr) => to_normal_form(expr),
-            None => self.without_padding(expr),
+    /// Returns a key that DataFusion compares as SQL compares `value`. For most types that is the value itself.
+    pub(super) fn comparison_key(&self, value: Expr, purpose: Purpose) -> Expr {
+        if matches!(purpose, Purpose::Order | Purpose::FinalOrder)
+            && let Some(label) = self.find_ordered_label(&value)
+        {
+            return build_sort_key(value, &label);
         }
-    }
-
-    /// Normalizes the keys of a sort, DISTINCT ON or join, so that values that SQL considers equal, such as 24 hours
-    /// and one day, have the same key.
-    pub(super) fn replace_keys(&self, node: &mut LogicalPlan) {
-        let keys: Vec<&mut Expr> = match node {
-            LogicalPlan::Sort(sort) => sort.expr.iter_mut().map(|key| &mut key.expr).collect(),
-            LogicalPlan::Distinct(Distinct::On(distinct)) => {
-                distinct.sort_expr.iter_mut().flatten().map(|key| &mut key.expr).chain(&mut distinct.on_expr).collect()
-            }
-            LogicalPlan::Join(join) => {
-                let pairs = join.on.iter_mut().filter(|(left, right)| {
-                    self.expr_type(left) == self.expr_type(right)
-                        && self.text_order(left).or(self.text_order(right)).is_none()
-                });
-                pairs.flat_map(|(left, right)| [left, right]).collect()
-            }
-            _ => Vec::new(),
+        let data_type = self.arrow_type(&value).unwrap_or(DataType::Null);
+        let key = match read_label(&value, self.schema).filter(TypeLabel::needs_key) {
+            Some(label) => build_ordering_key(value.unalias(), &label),
+            None if matches!(data_type, DataType::Interval(_)) => call(length_function(), vec![value.unalias()]),
+            None => self.without_padding(value),
         };
-        for key in keys {
-            *key = self.sort_key(std::mem::take(key));
-        }
+        let splits_zeros = data_type.is_floating() && matches!(purpose, Purpose::Set | Purpose::Order);
+        if splits_zeros || needs_normal_form(&data_type) { to_normal_form(key) } else { key }
     }
 
-    /// Replaces each sort expression with a key that is identical for values that SQL considers equal. Also corrects
-    /// the NULL order of arrays and rows.
-    pub(super) fn sort_keys(&self, order: Vec<Sort>) -> Vec<Sort> {
-        self.separate_null_order(
-            order.into_iter().map(|sort| Sort { expr: self.sort_key(sort.expr), ..sort }).collect(),
-        )
+    /// Replaces a value with its key.
+    pub(super) fn replace_key(&self, value: &mut Expr, purpose: Purpose) {
+        *value = self.comparison_key(take(value), purpose);
+    }
+
+    /// Replaces the keys of a sort, DISTINCT ON or join.
+    pub(super) fn replace_node_keys(&self, node: &mut LogicalPlan) -> Result<()> {
+        for_each_key(node, |value, purpose| self.replace_key(value, purpose));
+        match node {
+            LogicalPlan::Sort(sort) => self.separate_null_order(&mut sort.expr),
+            LogicalPlan::Join(join) => {
+                let pairs = join.on.iter_mut().filter(|(left, right)| self.expr_type(left) == self.expr_type(right));
+                pairs.flat_map(|(left, right)| [left, right]).for_each(|key| self.replace_key(key, Purpose::Match));
+                self.unify_join_keys(&mut join.on)?;
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Implements NULLS FIRST and NULLS LAST for arrays and rows by adding an `IS NULL` sort key. Arrow's own option
     /// would also move the NULLs inside an array or row. In SQL, those always count as the largest value.
-    pub(super) fn separate_null_order(&self, order: Vec<Sort>) -> Vec<Sort> {
-        let mut keys = Vec::with_capacity(order.len());
-        for mut key in order {
+    pub(super) fn separate_null_order(&self, order: &mut Vec<Sort>) {
+        for mut key in take(order) {
             if key.nulls_first == key.asc && self.arrow_type(&key.expr).is_some_and(|data_type| data_type.is_nested()) {
-                keys.push(key.expr.clone().unalias().is_null().sort(!key.nulls_first, false));
+                order.push(key.expr.clone().unalias().is_null().sort(!key.nulls_first, false));
                 key.nulls_first = !key.asc;
             }
-            keys.push(key);
+            order.push(key);
         }
-        keys
     }
 
-    /// Makes `min`, `max`, DISTINCT and the ORDER BY of an aggregate compare by normalized keys, so that values
-    /// such as 24 hours and one day are equal.
+    fn returns_interval(&self, expr: &Expr) -> bool {
+        matches!(self.arrow_type(expr), Some(DataType::Interval(_)))
+    }
+
+    /// Makes `min`, `max`, DISTINCT and the ORDER BY of an aggregate compare by keys.
     pub(super) fn coerce_aggregate_keys(&self, mut call: AggregateFunction) -> AggregateFunction {
         let params = &mut call.params;
         if !params.distinct {
-            params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
+            for_each_sort_key(&mut params.order_by, &mut |value, purpose| self.replace_key(value, purpose));
+            self.separate_null_order(&mut params.order_by);
+        } else if call.func.name() != "array_agg" {
+            // These values are aggregated, so they keep their type. An array shows them even in their own form, and
+            // `pg_distinct_elements` removes the equal ones.
+            let has_forms = |given: DataType| given.is_floating() || needs_normal_form(&given);
+            let values = params.args.iter_mut().chain(params.order_by.iter_mut().map(|sort| &mut sort.expr));
+            let varying = values.filter(|value| self.arrow_type(value).is_some_and(has_forms));
+            varying.for_each(|value| *value = to_normal_form(take(value)));
         }
+
         match (call.func.name(), params.args.as_mut_slice()) {
-            ("__at_max" | "__at_min", [_, value, _]) => *value = self.sort_key(std::mem::take(value)),
-            ("mode", [value]) if let Some(TextOrder::Enum(enum_type)) = self.text_order(value) => {
-                *value = attach_label(std::mem::take(value), TypeLabel::Enum(enum_type));
-            }
-            ("mode", [value]) if let Some(label) = read_label(value, self.schema).filter(TypeLabel::needs_key) => {
-                *value = attach_label(std::mem::take(value), label);
+            ("__at_max" | "__at_min", [_, value, _]) => self.replace_key(value, Purpose::FinalOrder),
+            ("mode", [value]) if let Some(label) = self.find_key_label(value) => {
+                *value = attach_label(take(value), label);
             }
             // These two need no sorted input, so several calls can have different orders.
             ("nth_value", [_, position]) if super::as_integer_literal(position) == Some(1) => {
@@ -121,13 +194,14 @@ impl Coercer<'_> {
             }
             _ => {}
         }
+
         let [arg] = params.args.as_slice() else { return call };
-        let holds_char = |value| read_label(value, self.schema).is_some_and(|label| label.contains_char());
+        let has_key = || self.returns_interval(arg) || self.find_key_label(arg).is_some();
         match call.func.name() {
-            // Among intervals of equal length, the last one is returned.
-            "min" | "max" if self.returns_interval(arg) || self.text_order(arg).is_some() || holds_char(arg) => {
-                let asc = call.func.name() == "max";
-                params.order_by = vec![Sort { expr: self.sort_key(arg.clone()), asc, nulls_first: true }];
+            // Among equal values, the last one is returned.
+            "min" | "max" if has_key() => {
+                let key = self.comparison_key(arg.clone(), Purpose::FinalOrder);
+                params.order_by = vec![Sort { expr: key, asc: call.func.name() == "max", nulls_first: true }];
                 params.distinct = false;
                 call.func = last_value_udaf();
             }
@@ -142,6 +216,11 @@ impl Coercer<'_> {
         call
     }
 
+    /// Returns the label of a value, if a function needs it to compute the value's key.
+    fn find_key_label(&self, value: &Expr) -> Option<TypeLabel> {
+        self.find_ordered_label(value).or_else(|| read_label(value, self.schema).filter(TypeLabel::needs_key))
+    }
+
     /// Makes DISTINCT in a call of `name` treat equal values as one. Returns a function if that must replace both the
     /// aggregate and its DISTINCT.
     pub(super) fn coerce_distinct_keys(&self, name: &str, args: &mut [Expr]) -> Option<Arc<AggregateUDF>> {
@@ -150,35 +229,41 @@ impl Coercer<'_> {
                 Some(Arc::new(distinct_intervals::function(name == "avg")))
             }
             ("count", [arg]) => {
-                *arg = self.sort_key(std::mem::take(arg));
+                self.replace_key(arg, Purpose::Set);
                 None
             }
             _ => None,
         }
     }
 
-    /// Makes `greatest`, `least` and `nullif` compare intervals and `jsonb` by value, so that 24 hours equal one day.
-    /// Returns `None` for other functions or types.
-    pub(super) fn coerce_selection_call(&self, selection: &ScalarFunction) -> Result<Option<Expr>> {
-        if !matches!(selection.name(), "greatest" | "least" | "nullif") {
+    /// Makes `greatest` or `least` compare by keys. Returns `None` for other functions, and for types that need none.
+    pub(super) fn coerce_extreme_call(&self, extreme: &ScalarFunction) -> Result<Option<Expr>> {
+        if !matches!(extreme.name(), "greatest" | "least") {
             return Ok(None);
         }
-        let is_jsonb =
-            selection.args.iter().any(|arg| self.expr_type(arg).is_some_and(|arg_type| arg_type.pg == PgType::JSONB));
-        let compares_arrays =
-            selection.name() == "nullif" && selection.args.iter().any(|arg| self.needs_normal_form(arg));
-        if !is_jsonb && !compares_arrays && !selection.args.iter().any(|arg| self.returns_interval(arg)) {
+        let label = extreme.args.iter().find_map(|arg| self.find_key_label(arg));
+        let has_forms = |given: DataType| given.is_nested() || matches!(given, DataType::Interval(_));
+        if label.is_none() && !extreme.args.iter().filter_map(|arg| self.arrow_type(arg)).any(has_forms) {
             return Ok(None);
         }
-        let args = self.unify_exprs("", selection.args.clone())?;
-        if selection.name() != "nullif" {
-            let greatest = selection.name() == "greatest";
-            return Ok(Some(if is_jsonb {
-                jsonb_extreme(greatest).call(args)
-            } else {
-                call(&extreme_function(greatest), args)
-            }));
+        let args = self.unify_exprs(&extreme.name().to_uppercase(), extreme.args.clone())?;
+        let args = args.into_iter().map(|arg| super::labels::with_label(arg, label.clone())).collect();
+        Ok(keyed_values::find_replacement(extreme.name()).map(|function| function.call(args)))
+    }
+
+    /// Makes `nullif` compare intervals, `jsonb` and arrays by their keys. Returns `None` for other functions or types.
+    pub(super) fn coerce_keyed_nullif(&self, nullif: &ScalarFunction) -> Result<Option<Expr>> {
+        let needs_key = |arg: &Expr| {
+            self.expr_type(arg).is_some_and(|given| {
+                given.pg == PgType::JSONB
+                    || matches!(given.arrow, DataType::Interval(_))
+                    || needs_normal_form(&given.arrow)
+            })
+        };
+        if nullif.name() != "nullif" || !nullif.args.iter().any(needs_key) {
+            return Ok(None);
         }
+        let args = self.unify_exprs("", nullif.args.clone())?;
         let [value, other] = args.as_slice() else { return Ok(None) };
         let same = self.compare_elements(self.coerce_binary(value.clone(), Operator::Eq, other.clone())?)?;
         let null = Expr::Literal(ScalarValue::try_from(self.arrow_type(value).unwrap_or(DataType::Null))?, None);
@@ -230,28 +315,13 @@ pub(super) fn coerce_replacement(coercer: &Coercer<'_>, general: &ScalarUDF, arg
     Ok(replacement.as_ref().unwrap_or(general).call(args))
 }
 
-/// Returns a grouping key that is identical for all equal values of `group`, whose type is `field`. Returns `None` if
-/// the expression needs no such normalization.
-fn group_key(group: &Expr, field: &Field) -> Option<Expr> {
-    let value = || group.clone().unalias();
-    match TypeLabel::from_field(field).filter(TypeLabel::needs_key) {
-        Some(label) if needs_normal_form(field.data_type()) => {
-            Some(to_normal_form(build_ordering_key(value(), &label)))
-        }
-        Some(label) => Some(build_ordering_key(value(), &label)),
-        None if needs_normal_form(field.data_type()) => Some(to_normal_form(value())).filter(|key| *key != value()),
-        None if is_padded(field) => Some(unpad(value())),
-        None => is_interval(field.data_type()).then(|| call(length_function(), vec![value()])),
-    }
-}
-
 fn is_grouping_call(expr: &Expr) -> bool {
     matches!(expr, Expr::AggregateFunction(call) if call.func.name() == "grouping")
 }
 
 /// Rewrites GROUP BY and DISTINCT to group by normalized keys, so that values such as 24 hours and one day form one
 /// group. Each group returns one of its original values. The arguments of `grouping` become the keys as they are now.
-pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn group_by_derived_keys(coercer: &Coercer<'_>, node: LogicalPlan) -> Result<LogicalPlan> {
     let schema = Arc::clone(node.schema());
     let (input, groups, aggregates): (_, Vec<Expr>, _) = match &node {
         LogicalPlan::Distinct(Distinct::All(input)) => {
@@ -268,7 +338,11 @@ pub(super) fn group_by_derived_keys(node: LogicalPlan) -> Result<LogicalPlan> {
         _ => return Ok(node),
     };
 
-    let keys: Vec<_> = groups.iter().zip(schema.fields()).map(|(group, field)| group_key(group, field)).collect();
+    let find_key = |group: &Expr| {
+        let value = group.clone().unalias();
+        Some(coercer.comparison_key(value.clone(), Purpose::Match)).filter(|key| *key != value)
+    };
+    let keys: Vec<_> = groups.iter().map(find_key).collect();
     let normalized_positions: Vec<usize> = (0..keys.len()).filter(|at| keys[*at].is_some()).collect();
     let grouping_set = match &node {
         LogicalPlan::Aggregate(aggregate) if let [set @ Expr::GroupingSet(_)] = &aggregate.group_expr[..] => Some(set),

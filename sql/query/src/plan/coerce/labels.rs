@@ -448,9 +448,7 @@ impl LabelInference {
             COMPARED_ARRAY => args.next_back()?.filter(is_compared_type),
             "array_min" | "array_max" => args.next()?.filter(is_compared_type),
             name if name.starts_with(keyed_values::PREFIX) || name == "pg_bpchar_array" => args.next()?,
-            enums::CAST | enums::LABEL => {
-                enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum)
-            }
+            enums::CAST => enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum),
             "struct" => Some(TypeLabel::Row {
                 fields: args.map(|field| field.map(forget_length)).collect(),
                 is_anonymous: true,

@@ -17,6 +17,7 @@ use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 
+use super::keys::Purpose;
 use super::operators::{binary, call, is_oid_name, undefined_operator};
 use super::{Coercer, times};
 use crate::plan::coerce::cast_to;
@@ -40,7 +41,11 @@ impl Coercer<'_> {
             Expr::InList(list) => list,
             other => return Ok(other),
         };
-        self.normalize_list_zeros(&mut list);
+        // A list that certainly has no zero or NaN is left unchanged, so that scans can still evaluate it.
+        let is_float = self.arrow_type(&list.expr).is_some_and(|given| given.is_floating());
+        if is_float && !list.list.iter().all(is_ordinary_float) {
+            list.list.iter_mut().chain([&mut *list.expr]).for_each(|value| self.replace_key(value, Purpose::Set));
+        }
         let looked_up = if list.list.len() > SHORT_LIST_MAX { self.list_to_set(list)? } else { Expr::InList(list) };
         match looked_up {
             Expr::InList(list) if list.list.iter().any(is_null_or_variable) => Ok(prevent_list_merge(list)),
@@ -97,10 +102,10 @@ impl Coercer<'_> {
         if values.is_empty() {
             return Ok(Expr::Literal(ScalarValue::from(false), None));
         }
-        if values.len() <= SHORT_LIST_MAX || matches!(operand_type.pg, PgType::JSONB | PgType::BPCHAR) {
-            return match self
-                .ignore_padding(self.compare_jsonb(expr.clone().in_list(array_to_literals(&values)?, false))?)?
-            {
+        let is_hex = operand_type.pg == PgType::BYTEA && item_type.is_unknown();
+        if values.len() <= SHORT_LIST_MAX || matches!(operand_type.pg, PgType::JSONB | PgType::BPCHAR) || is_hex {
+            let list = self.decode_hex_operands(expr.clone().in_list(array_to_literals(&values)?, false))?;
+            return match self.ignore_padding(self.compare_jsonb(list)?)? {
                 Expr::InList(list) => self.coerce_in_list(list),
                 other => Ok(other),
             };
@@ -238,6 +243,15 @@ impl Coercer<'_> {
 
         let items = list.into_iter().zip(&types).map(|(item, item_type)| self.convert(item, item_type, &to));
         to_in_list(Box::new(self.convert(*expr, &expr_type, &to)?), items.collect::<Result<_>>()?)
+    }
+}
+
+/// Returns whether a list member is a float literal other than zero or NaN.
+fn is_ordinary_float(item: &Expr) -> bool {
+    match item.as_literal() {
+        Some(ScalarValue::Float64(value)) => value.is_none_or(|value| value.abs() > 0.0),
+        Some(ScalarValue::Float32(value)) => value.is_none_or(|value| value.abs() > 0.0),
+        _ => false,
     }
 }
 

@@ -9,9 +9,10 @@
 //! - A timestamp without time zone that is combined with one that has a zone is a local time in the session's time
 //!   zone.
 //! - Timestamps with nanoseconds can be combined with [`distant_times`], which they cannot hold.
-//! - JSON values keep their type: [`labels`], [`json`]. `jsonb` values and intervals compare by value: [`keys`].
+//! - JSON values keep their type: [`labels`], [`json`].
+//! - Values whose equality or order differs from Arrow's are compared by [`keys`].
 //! - Sums and averages of integers divide and round as numerics: [`totals`].
-//! - 0 and -0 are equal: [`zeros`]. So are CHAR(n) values with and without their [`padding`]: [`chars`].
+//! - CHAR(n) values are equal with and without their [`padding`]: [`chars`].
 //! - Arrays and records compare by the values of their [`elements`], and [`records`] by position.
 //! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
 //! - With `division = 'double'`, `7 / 2` is 3.5. With `functions = 'tdengine'`, operators accept more operand types:
@@ -55,7 +56,6 @@ mod ticks;
 pub(super) mod times;
 pub(super) mod totals;
 mod unify;
-mod zeros;
 
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction, WindowFunction
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Cast, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
 use sql_functions::aggregate::irreversible;
 use sql_functions::pg::INTEGER_ARGUMENT;
 use sqlparser::ast::BinaryOperator;
@@ -140,17 +140,8 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
         if let Expr::GroupingSet(_) = expr { expr.map_children(&mut coerce_expr) } else { coerce_expr(expr) }
     })?;
 
-    rewriter.replace_keys(&mut node.data);
-    match &mut node.data {
-        LogicalPlan::Sort(sort) => {
-            rewriter.normalize_sort_zeros(&mut sort.expr);
-            sort.expr = rewriter.separate_null_order(std::mem::take(&mut sort.expr));
-        }
-        LogicalPlan::Distinct(Distinct::On(distinct)) => zeros::normalize_distinct_zeros(&rewriter, distinct),
-        LogicalPlan::Join(join) => rewriter.unify_join_keys(&mut join.on)?,
-        _ => {}
-    }
-    node.map_data(LogicalPlan::recompute_schema)?.map_data(keys::group_by_derived_keys)
+    rewriter.replace_node_keys(&mut node.data)?;
+    node.map_data(LogicalPlan::recompute_schema)?.map_data(|node| keys::group_by_derived_keys(&rewriter, node))
 }
 
 /// Coerces the operands of binary operators while the SQL is being planned. DataFusion's planner would otherwise reject
@@ -353,7 +344,6 @@ impl Coercer<'_> {
                     {
                         call.func = function;
                     }
-                    self.normalize_aggregate_zeros(&name, &mut call.params);
                     Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
                 }
                 Expr::WindowFunction(mut call) => {
@@ -444,10 +434,9 @@ impl Coercer<'_> {
             call.params.args = self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
         }
         let params = &mut call.params;
-        self.normalize_window_zeros(params);
-        params.order_by = self.sort_keys(std::mem::take(&mut params.order_by));
-        let parts = std::mem::take(&mut params.partition_by);
-        params.partition_by = parts.into_iter().map(|part| self.sort_key(part)).collect();
+        let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr).chain(&mut params.partition_by);
+        keys.for_each(|key| self.replace_key(key, keys::Purpose::Order));
+        self.separate_null_order(&mut params.order_by);
         Ok(())
     }
 
@@ -535,8 +524,8 @@ impl Coercer<'_> {
         if let Some(period) = periods::coerce_period_call(self, &call)? {
             return Ok(period);
         }
-        if let Some(selection) = self.coerce_selection_call(&call)? {
-            return Ok(selection);
+        if let Some(choice) = self.coerce_extreme_call(&call)?.or(self.coerce_keyed_nullif(&call)?) {
+            return Ok(choice);
         }
 
         // A call may stand for an operator, or for a chain of operators.

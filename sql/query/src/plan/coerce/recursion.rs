@@ -114,26 +114,12 @@ fn remove_outdated_casts(mut term: LogicalPlan, planned: &DFSchema, resolved: &[
     for (at, output) in list.expr.iter_mut().enumerate() {
         let planned_type = planned.field(at).data_type();
         if *planned_type != resolved[at].arrow
-            && let Some(value) = remove_cast(output.clone().unalias(), planned_type)
+            && let Expr::Cast(cast) = output.clone().unalias()
+            && cast.field.data_type() == planned_type
         {
             let (table, field) = list.schema.qualified_field(at);
-            *output = value.alias_qualified(table.cloned(), field.name());
+            *output = cast.expr.alias_qualified(table.cloned(), field.name());
         }
     }
     term
-}
-
-/// Returns `value` without its cast to `target`, if it has one. DataFusion casts a subquery in its select list.
-fn remove_cast(value: Expr, target: &DataType) -> Option<Expr> {
-    match value {
-        Expr::Cast(cast) if cast.field.data_type() == target => Some(*cast.expr),
-        Expr::ScalarSubquery(mut query) => {
-            let LogicalPlan::Projection(list) = &*query.subquery else { return None };
-            let output = remove_cast(list.expr.first()?.clone().unalias(), target)?;
-            let list = Projection::try_new(vec![output], Arc::clone(&list.input)).ok()?;
-            query.subquery = Arc::new(LogicalPlan::Projection(list));
-            Some(Expr::ScalarSubquery(query))
-        }
-        _ => None,
-    }
 }

@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::DataType;
-use datafusion::common::utils::base_type;
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::error::DataFusionError;
 use datafusion::functions_nested::expr_fn::array_compact;
@@ -28,7 +27,7 @@ use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
 use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, ROUND_TO_MICROS};
-use sql_functions::pg::{float_nullif, octet_length, print_elements_function, varying_lag_lead};
+use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
 use sql_functions::strict::make_strict;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::numeric::{DisplayScale, NumericShape};
@@ -283,7 +282,6 @@ impl Coercer<'_> {
                 let operands = std::iter::once(subject.clone()).chain(whens.iter().cloned()).collect();
                 match self.unify_exprs("CASE", operands) {
                     Ok(mut unified) => {
-                        unified.iter_mut().for_each(|compared| self.normalize_zero(compared));
                         operand = Some(unified.remove(0));
                         whens = unified;
                     }
@@ -355,14 +353,7 @@ impl Coercer<'_> {
             "array_append" | "array_prepend" | "array_concat" => {
                 return rebuild(self.unify_elements(args)?);
             }
-            "array_to_string" if let Some(array) = args.first_mut() => {
-                // DataFusion prints only these as PostgreSQL does.
-                let is_plain = |element: DataType| element.is_string() || element.is_integer() || element.is_null();
-                if !self.arrow_type(array).is_none_or(|given| is_plain(base_type(&given))) {
-                    *array = print_elements_function().call(vec![std::mem::take(array)]);
-                }
-                return rebuild(args);
-            }
+            "array_to_string" => return rebuild(super::arrays::print_elements(self, args)),
             "array_remove_all" => {
                 return rebuild(args.into_iter().map(narrow_literal).collect());
             }
@@ -427,7 +418,7 @@ impl Coercer<'_> {
             return datafusion::logical_expr::when(is_equal.is_not_true(), time.clone()).end();
         }
         let args = self.unify_nullif_arguments(args)?;
-        let floats = args.iter().all(|arg| self.is_float(arg));
+        let floats = args.iter().all(|arg| self.arrow_type(arg).is_some_and(|given| given.is_floating()));
         let result = call(if floats { float_nullif() } else { general }, args);
         // The result keeps the first argument's type if that is a real, or a number of the kind in which it was
         // compared.

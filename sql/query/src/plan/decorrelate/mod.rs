@@ -147,9 +147,14 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
     let mut has_aggregate = false;
     let mut has_filter = false;
     let mut finds_extremes = false;
+    // DataFusion adds the columns of the condition to each select list, where no other value may have their names.
+    let mut taken_names = Vec::new();
     loop {
         node = match node {
             LogicalPlan::Projection(projection) if !has_filter && !projection.expr.iter().any(is_outer) => {
+                let outputs = projection.expr.iter().zip(projection.schema.fields());
+                let computed = outputs.filter(|(value, _)| !matches!(value, Expr::Column(_)));
+                taken_names.extend(computed.map(|(_, field)| field.name()));
                 &projection.input
             }
             // Allow `min` or `max` over a view or CTE, as in a search for the latest time. The alias is required,
@@ -173,7 +178,7 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
             LogicalPlan::Filter(filter)
                 if split_conjunction(&filter.predicate)
                     .into_iter()
-                    .all(|part| !is_outer(part) || is_simple_correlation(part)) =>
+                    .all(|part| !is_outer(part) || is_simple_correlation(part) && !reads_any(part, &taken_names)) =>
             {
                 has_filter = true;
                 &filter.input
@@ -191,6 +196,11 @@ fn datafusion_can_decorrelate(plan: &LogicalPlan, aggregated: bool) -> bool {
             _ => return false,
         }
     }
+}
+
+/// Returns whether an expression reads a column with one of these names, with or without its table's.
+fn reads_any(expr: &Expr, names: &[&String]) -> bool {
+    expr.column_refs().into_iter().any(|column| names.contains(&&column.name) || names.contains(&&column.flat_name()))
 }
 
 fn is_min_or_max(expr: &Expr) -> bool {
