@@ -1,8 +1,12 @@
 //! Tests the conversion to 2.0 where released data cannot: before the level rises, and between two clusters.
 
+use std::sync::Arc;
+
 use model::access::{AccessChange, Object, Privileges};
 use model::catalog::{CatalogChange, User};
-use model::{Catalog, DatabaseId, feature_level};
+use model::schema::property::{Check, Property};
+use model::schema::{Relation, RelationKind};
+use model::{Catalog, DatabaseId, Suid, feature_level};
 
 use super::replication::access::{export, merge};
 use super::{ROOT, apply};
@@ -60,4 +64,18 @@ fn open_partner_neither_undoes_the_conversion_nor_becomes_strict() {
     }
     assert!(converted.access.is_strict() && !partner.access.enforced);
     assert!([&converted, &partner].iter().all(|catalog| may_read(catalog, "ann") && may_read(catalog, "bob")));
+}
+
+#[test]
+fn tables_with_checks_are_validated_after_the_upgrade() {
+    let check = Check { id: 1, name: "c".to_owned(), expression: "true".to_owned(), validated: true, comment: None };
+    let mut before = create_open_cluster(1, "ann");
+    let database = super::database_mut(&mut before, DatabaseId(1)).unwrap();
+    for (suid, properties) in [(100, vec![Property::Check(check)]), (101, Vec::new())] {
+        let table = Relation::new(format!("t{suid}"), RelationKind::Plain);
+        database.relations.insert(table.name.clone(), Arc::new(Relation { suid: Suid(suid), properties, ..table }));
+    }
+
+    let after = raise(&before, feature_level::RELEASE_2_0);
+    assert_eq!(after.integrity.validations, [(Suid(100), None)].into());
 }

@@ -13,6 +13,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use model::error;
+use num_bigint::BigInt;
 
 use crate::invoke_on_arrays;
 use sql_context::error::to_datafusion;
@@ -140,14 +141,26 @@ pub fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: Num
     let shown = numeric::division_scale(left, right).min(to.scale.into()) as u8;
     // a / 10^s / (b / 10^t) at scale r is a * 10^(r + t - s) / b.
     let shift = i32::from(shown) + i32::from(right.1.scale) - i32::from(left.1.scale);
-    let power = |n: i32| numeric::power_of_ten(n.unsigned_abs());
-    let result = if shift >= 0 {
-        let dividend = power(shift).and_then(|power| left.0.checked_mul(power));
-        dividend.and_then(|dividend| numeric::divide_rounded(dividend, right.0))
-    } else {
-        power(shift).and_then(|power| right.0.checked_mul(power)).and_then(|by| numeric::divide_rounded(left.0, by))
+    let exponents = [shift, -shift].map(|exponent| exponent.max(0).unsigned_abs());
+    let scale_up = |value: i256, exponent| value.checked_mul(numeric::power_of_ten(exponent)?);
+    let result = match scale_up(left.0, exponents[0]).zip(scale_up(right.0, exponents[1])) {
+        Some((dividend, divisor)) => numeric::divide_rounded(dividend, divisor),
+        None => divide_large([left.0, right.0], exponents),
     };
     result.and_then(|result| numeric::rescale_value(result, shown, to.scale)).ok_or_else(overflow)
+}
+
+/// Multiplies each operand by a power of ten and divides the products, which may exceed 256 bits. Returns `None` if the
+/// rounded quotient does too.
+fn divide_large(operands: [i256; 2], exponents: [u32; 2]) -> Option<i256> {
+    let [dividend, divisor] = [0, 1].map(|at| to_big_integer(operands[at]) * BigInt::from(10).pow(exponents[at]));
+    // Division truncates towards zero, so this rounds halves away from it.
+    let doubled = (dividend * 2_i32).checked_div(&divisor)?;
+    i256::from_string(&(&doubled - &doubled / 2_i32).to_string())
+}
+
+pub(crate) fn to_big_integer(value: i256) -> BigInt {
+    BigInt::from_signed_bytes_le(&value.to_le_bytes())
 }
 
 /// Divides two numeric literals, and returns a literal with the scale that PostgreSQL would choose. Returns `None` if

@@ -451,7 +451,7 @@ pub(super) fn mark_values(values: &mut Values) {
             continue;
         }
         let has_one_kind = kinds.len() <= 1;
-        // Until the column has its final type, it has that of its first expression, or else of its widest kind of number.
+        // Until the column has its final type, it has that of its first expression, or else of its widest number.
         let mut deciding_kind = "*ni".chars().find(|kind| kinds.contains(kind));
         for expr in values.rows.iter_mut().filter_map(|row| row.content.get_mut(at)) {
             let inner = take(expr);

@@ -23,9 +23,11 @@ const VARIABLE_SCALE: u8 = 28;
 /// A scale reserved as a flag: a Decimal256 type with this scale represents the results of a division. They are printed
 /// with at least 16 significant digits, as in PostgreSQL.
 const QUOTIENT_SCALE: u8 = 29;
-/// The largest `n` in `DisplayScale::Variable(n)` and `DisplayScale::Quotient(n)`, where `n` is the number of
-/// fractional digits that are always printed.
+/// The most fractional digits that a type with one of these two scales can be told to always print.
 const MIN_DISPLAY_SCALE_MAX: u8 = 20;
+/// A precision reserved as a flag: with a scale above [`MIN_DISPLAY_SCALE_MAX`], it marks a *long quotient*, which
+/// prints all its digits.
+const LONG_QUOTIENT_PRECISION: u8 = 75;
 /// The minimum number of significant digits in a quotient, as in PostgreSQL's NUMERIC_MIN_SIG_DIGITS.
 const MIN_SIG_DIGITS: i32 = 16;
 
@@ -131,13 +133,13 @@ impl NumericShape {
             DisplayScale::Quotient(least) if self.scale == QUOTIENT_SCALE => {
                 DataType::Decimal256(DECIMAL256_DIGITS - least, QUOTIENT_SCALE as i8)
             }
+            _ if self.is_long_quotient() => DataType::Decimal256(LONG_QUOTIENT_PRECISION, self.scale as i8),
             _ => {
                 let scale = self.scale.min(DECIMAL256_DIGITS);
-                let precision = self.int_digits.saturating_add(scale).clamp(1, DECIMAL256_DIGITS);
-                if precision <= DECIMAL128_DIGITS {
-                    DataType::Decimal128(precision, scale as i8)
-                } else {
-                    DataType::Decimal256(precision, scale as i8)
+                match self.int_digits.saturating_add(scale).clamp(1, DECIMAL256_DIGITS) {
+                    precision @ ..=DECIMAL128_DIGITS => DataType::Decimal128(precision, scale as i8),
+                    LONG_QUOTIENT_PRECISION => DataType::Decimal256(DECIMAL256_DIGITS, scale as i8),
+                    precision => DataType::Decimal256(precision, scale as i8),
                 }
             }
         }
@@ -147,6 +149,9 @@ impl NumericShape {
     /// printed with the same number of fractional digits.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
+        if self.is_long_quotient() || other.is_long_quotient() {
+            return Self::new_long_quotient(self.scale.max(other.scale));
+        }
         let whole = self.int_digits.max(other.int_digits);
         if self.display == DisplayScale::Fixed && other.display == DisplayScale::Fixed && self.scale == other.scale {
             return Self::fixed(whole, self.scale);
@@ -191,6 +196,16 @@ impl NumericShape {
         }
     }
 
+    fn new_long_quotient(least: u8) -> Self {
+        let is_reserved = matches!(least, VARIABLE_SCALE | QUOTIENT_SCALE);
+        let scale = if is_reserved { QUOTIENT_SCALE + 1 } else { least.min(LONG_QUOTIENT_PRECISION) };
+        Self { int_digits: DECIMAL256_DIGITS - scale, scale, display: DisplayScale::Quotient(scale) }
+    }
+
+    fn is_long_quotient(self) -> bool {
+        matches!(self.display, DisplayScale::Quotient(least) if least > MIN_DISPLAY_SCALE_MAX)
+    }
+
     /// Returns the numeric result type of adding or subtracting values of the types `self` and `other`.
     #[must_use]
     pub fn sum(self, other: Self) -> Self {
@@ -219,10 +234,7 @@ impl NumericShape {
     #[must_use]
     pub fn quotient(self, other: Self) -> Self {
         let least = self.min_display_scale().max(other.min_display_scale());
-        if least > MIN_DISPLAY_SCALE_MAX {
-            return Self::fixed(DECIMAL256_DIGITS - least.min(DECIMAL256_DIGITS - 1), least);
-        }
-        Self::new_quotient(least)
+        if least > MIN_DISPLAY_SCALE_MAX { Self::new_long_quotient(least) } else { Self::new_quotient(least) }
     }
 
     fn combine(self, other: Self, whole: u8, scale: u8, least: u8) -> Self {
@@ -231,6 +243,7 @@ impl NumericShape {
                 let scale = scale.min(DECIMAL256_DIGITS - 1);
                 Self::fixed(whole.min(DECIMAL256_DIGITS - scale), scale)
             }
+            _ if self.is_long_quotient() || other.is_long_quotient() => Self::new_long_quotient(least),
             (DisplayScale::Quotient(_), _) | (_, DisplayScale::Quotient(_)) => Self::new_quotient(least),
             _ if least > MIN_DISPLAY_SCALE_MAX => {
                 Self::fixed(DECIMAL256_DIGITS - least.min(DECIMAL256_DIGITS - 1), least)
@@ -256,6 +269,9 @@ pub fn display_scale(data_type: &DataType) -> DisplayScale {
             match scale_digits(*scale) {
                 VARIABLE_SCALE => DisplayScale::Variable(DECIMAL256_DIGITS - precision),
                 QUOTIENT_SCALE => DisplayScale::Quotient(DECIMAL256_DIGITS - precision),
+                long if long > MIN_DISPLAY_SCALE_MAX && *precision == LONG_QUOTIENT_PRECISION => {
+                    DisplayScale::Quotient(long)
+                }
                 _ => DisplayScale::Fixed,
             }
         }

@@ -9,6 +9,7 @@
 //! Start reading at [`FrameQueue`].
 
 mod bits;
+mod exact_variance;
 mod regression;
 mod variance;
 
@@ -17,18 +18,20 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, AsArray};
 use datafusion::arrow::datatypes::{DataType, FieldRef, Float64Type};
-use datafusion::common::{Result, ScalarValue, internal_err};
+use datafusion::common::{Result, ScalarValue, internal_err, plan_err};
 use datafusion::functions_aggregate::stddev::{stddev_pop_udaf, stddev_udaf};
 use datafusion::functions_aggregate::variance::{var_pop_udaf, var_samp_udaf};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature};
+use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility};
 
 use crate::floats;
+use exact_variance::{ExactVariances, needs_exact_sums};
 
 /// Returns DataFusion's statistical and bitwise aggregates, wrapped to use this module's sliding frames.
 pub(super) fn all() -> Vec<AggregateUDF> {
     let variance_function = |stock: Arc<AggregateUDF>, sample, root| {
-        AggregateUDF::from(VarianceFunction { builtin: stock, formula: VarianceFormula { sample, root } })
+        let signature = Signature::user_defined(Volatility::Immutable);
+        AggregateUDF::from(VarianceFunction { builtin: stock, signature, formula: VarianceFormula { sample, root } })
     };
     let deviations = [
         variance_function(stddev_udaf(), true, true),
@@ -278,6 +281,7 @@ impl<P: PartialAggregate, F: Fn(&FrameQueue<P>) -> Result<ScalarValue> + Send + 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct VarianceFunction {
     builtin: Arc<AggregateUDF>,
+    signature: Signature,
     formula: VarianceFormula,
 }
 
@@ -291,7 +295,15 @@ impl AggregateUDFImpl for VarianceFunction {
     }
 
     fn signature(&self) -> &Signature {
-        self.builtin.signature()
+        &self.signature
+    }
+
+    fn coerce_types(&self, args: &[DataType]) -> Result<Vec<DataType>> {
+        match args {
+            [exact] if needs_exact_sums(exact) => Ok(args.to_vec()),
+            [number] if number.is_numeric() || number.is_null() => Ok(vec![DataType::Float64]),
+            _ => plan_err!("{} takes one number", self.name()),
+        }
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
@@ -299,19 +311,26 @@ impl AggregateUDFImpl for VarianceFunction {
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        if needs_exact_sums(args.input_fields[0].data_type()) {
+            return Ok(exact_variance::list_state_fields(args.name));
+        }
         self.builtin.inner().state_fields(args)
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        if args.is_distinct {
-            return self.builtin.inner().accumulator(args);
+        match args.expr_fields[0].data_type() {
+            _ if args.is_distinct => self.builtin.inner().accumulator(args),
+            exact if needs_exact_sums(exact) => Ok(Box::new(ExactVariances::new(self.formula, exact, 1))),
+            _ => Ok(Box::new(super::SingleGroup(variance::Variances::new(self.formula)))),
         }
-        Ok(Box::new(super::SingleGroup(variance::Variances::new(self.formula))))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if args.is_distinct {
             return self.builtin.inner().create_sliding_accumulator(args);
+        }
+        if needs_exact_sums(args.expr_fields[0].data_type()) {
+            return self.accumulator(args);
         }
         let conclusion = self.formula;
         Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<VarianceState>| {
@@ -323,8 +342,11 @@ impl AggregateUDFImpl for VarianceFunction {
         self.builtin.inner().groups_accumulator_supported(args)
     }
 
-    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(variance::Variances::new(self.formula)))
+    fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        match args.expr_fields[0].data_type() {
+            exact if needs_exact_sums(exact) => Ok(Box::new(ExactVariances::new(self.formula, exact, 0))),
+            _ => Ok(Box::new(variance::Variances::new(self.formula))),
+        }
     }
 }
 

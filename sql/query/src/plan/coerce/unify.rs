@@ -37,6 +37,10 @@ use syntax::pgvalue::numeric::{DisplayScale, NumericShape};
 const NUMERIC_FUNCTIONS: &[&str] = &[
     "sum",
     "avg",
+    "stddev",
+    "stddev_pop",
+    "var",
+    "var_pop",
     "min",
     "max",
     "count",
