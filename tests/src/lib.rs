@@ -123,7 +123,8 @@ pub fn binary() -> PathBuf {
 fn find_newer_source(folder: &Path, built: SystemTime) -> Option<PathBuf> {
     std::fs::read_dir(folder).ok()?.flatten().find_map(|entry| {
         let path = entry.path();
-        let test = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("test"));
+        let name = path.file_name()?.to_str()?;
+        let test = name.starts_with("test") || name.ends_with("_tests.rs");
         if path.is_dir() {
             return if test { None } else { find_newer_source(&path, built) };
         }
