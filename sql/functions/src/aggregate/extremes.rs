@@ -1,5 +1,6 @@
-//! `min` and `max`. They are DataFusion's, except for groups of floats: there, a NaN makes it forget all earlier
-//! values, and an infinity can become the largest finite number. It also compares intervals by their fields.
+//! `min` and `max`. They are DataFusion's, except for two cases that it gets wrong. In groups of floats, a NaN makes it
+//! forget all earlier values, and an infinity can become the largest finite number. And it compares intervals by their
+//! fields instead of their lengths.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -50,11 +50,6 @@ pub(super) fn order_nulls_last(coercer: &Coercer<'_>, expr: Expr) -> Expr {
 }
 
 impl Coercer<'_> {
-    /// Returns whether `expr` is an array or a record with floats or intervals.
-    pub(super) fn needs_normal_form(&self, expr: &Expr) -> bool {
-        self.arrow_type(expr).as_ref().is_some_and(needs_normal_form)
-    }
-
     /// Normalizes the coerced operands of an expression that compares arrays or their elements.
     pub(super) fn compare_elements(&self, expr: Expr) -> Result<Expr> {
         let has_type =
@@ -75,7 +70,7 @@ impl Coercer<'_> {
         if !any_operand(&expr, |operand| has_type(operand, DataType::is_nested))? {
             return Ok(expr);
         }
-        if !any_operand(&expr, |operand| self.needs_normal_form(operand))? {
+        if !any_operand(&expr, |operand| has_type(operand, needs_normal_form))? {
             return self.compare_jsonb(expr);
         }
         map_compared(expr, to_normal_form)

@@ -9,7 +9,8 @@
 //! | Enums, `inet` and `ctid` | They are equal as text, but have an order of their own. |
 //! | Arrays and records | They follow their elements, among which NULL is the greatest. |
 //!
-//! Start reading at [`Coercer::comparison_key`]. [`for_each_key`] and [`map_compared`] find the places that compare.
+//! Start reading at [`Coercer::comparison_key`]. [`Coercer::replace_node_keys`] and [`map_compared`] find the places
+//! that compare.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -51,27 +52,11 @@ pub(super) enum Purpose {
     FinalOrder,
 }
 
-/// Visits the keys of an ORDER BY.
-fn for_each_sort_key(order: &mut [Sort], visit: &mut impl FnMut(&mut Expr, Purpose)) {
+/// Replaces the values of an ORDER BY with their keys.
+fn replace_sort_keys(coercer: &Coercer<'_>, order: &mut [Sort]) {
     let Some((last, earlier)) = order.split_last_mut() else { return };
-    earlier.iter_mut().for_each(|sort| visit(&mut sort.expr, Purpose::Order));
-    visit(&mut last.expr, Purpose::FinalOrder);
-}
-
-/// Visits the keys of a sort or DISTINCT ON.
-fn for_each_key(node: &mut LogicalPlan, mut visit: impl FnMut(&mut Expr, Purpose)) {
-    match node {
-        LogicalPlan::Sort(sort) => for_each_sort_key(&mut sort.expr, &mut visit),
-        // Its own keys must remain equal to the first sort keys.
-        LogicalPlan::Distinct(Distinct::On(distinct)) => {
-            let sorted = distinct.sort_expr.iter_mut().flatten().map(|sort| &mut sort.expr);
-            let count = distinct.on_expr.len();
-            distinct.on_expr.iter_mut().chain(sorted.take(count)).for_each(|key| visit(key, Purpose::Order));
-            let further = distinct.sort_expr.as_mut().and_then(|order| order.get_mut(count..));
-            for_each_sort_key(further.unwrap_or_default(), &mut visit);
-        }
-        _ => {}
-    }
+    earlier.iter_mut().for_each(|sort| coercer.replace_key(&mut sort.expr, Purpose::Order));
+    coercer.replace_key(&mut last.expr, Purpose::FinalOrder);
 }
 
 /// Replaces each value that an expression compares: the subject and the WHEN values of a CASE, both sides of
@@ -135,9 +120,19 @@ impl Coercer<'_> {
 
     /// Replaces the keys of a sort, DISTINCT ON or join.
     pub(super) fn replace_node_keys(&self, node: &mut LogicalPlan) -> Result<()> {
-        for_each_key(node, |value, purpose| self.replace_key(value, purpose));
         match node {
-            LogicalPlan::Sort(sort) => self.separate_null_order(&mut sort.expr),
+            LogicalPlan::Sort(sort) => {
+                replace_sort_keys(self, &mut sort.expr);
+                self.separate_null_order(&mut sort.expr);
+            }
+            // Its own keys must remain equal to the first sort keys.
+            LogicalPlan::Distinct(Distinct::On(distinct)) => {
+                let order = distinct.sort_expr.as_deref_mut().unwrap_or_default();
+                let (first, further) = order.split_at_mut(order.len().min(distinct.on_expr.len()));
+                let keys = distinct.on_expr.iter_mut().chain(first.iter_mut().map(|sort| &mut sort.expr));
+                keys.for_each(|key| self.replace_key(key, Purpose::Order));
+                replace_sort_keys(self, further);
+            }
             LogicalPlan::Join(join) => {
                 let pairs = join.on.iter_mut().filter(|(left, right)| self.expr_type(left) == self.expr_type(right));
                 pairs.flat_map(|(left, right)| [left, right]).for_each(|key| self.replace_key(key, Purpose::Match));
@@ -168,7 +163,7 @@ impl Coercer<'_> {
     pub(super) fn coerce_aggregate_keys(&self, mut call: AggregateFunction) -> AggregateFunction {
         let params = &mut call.params;
         if !params.distinct {
-            for_each_sort_key(&mut params.order_by, &mut |value, purpose| self.replace_key(value, purpose));
+            replace_sort_keys(self, &mut params.order_by);
             self.separate_null_order(&mut params.order_by);
         } else if call.func.name() != "array_agg" {
             // These values are aggregated, so they keep their type. An array shows them even in their own form, and
@@ -309,9 +304,9 @@ pub(super) fn coerce_replacement(coercer: &Coercer<'_>, general: &ScalarUDF, arg
             *argument = attach_label(value, label.clone());
         }
     }
-    let needs_keys = label.is_some() || args.first().is_some_and(|array| coercer.needs_normal_form(array));
-    let is_flat = args.first().and_then(|array| coercer.arrow_type(array)).is_some_and(|array| list_ndims(&array) == 1);
-    let replacement = keyed_values::find_replacement(general.name()).filter(|_| needs_keys && is_flat);
+    let array = args.first().and_then(|array| coercer.arrow_type(array)).unwrap_or(DataType::Null);
+    let needs_keys = label.is_some() || needs_normal_form(&array);
+    let replacement = keyed_values::find_replacement(general.name()).filter(|_| needs_keys && list_ndims(&array) == 1);
     Ok(replacement.as_ref().unwrap_or(general).call(args))
 }
 
