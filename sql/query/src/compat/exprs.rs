@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 
 use sqlparser::ast::{
-    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Ident, ObjectName, OrderByExpr, Query, SelectItem, SetExpr, UnaryOperator, Value, ValueWithSpan,
-    Values,
+    ArrayElemTypeDef, BinaryOperator, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArg,
+    FunctionArgExpr, FunctionArguments, Ident, ObjectName, OrderByExpr, Query, SelectItem, SetExpr, UnaryOperator,
+    Value, ValueWithSpan, Values,
 };
 
 use super::rows::to_record;
@@ -205,7 +205,7 @@ fn rewrite_any(left: &mut Expr, right: &mut Expr, negated: bool) -> Option<Expr>
         Expr::Array(array) => Some(flatten_elements(array)),
         _ => None,
     };
-    // An IN list would round fractions to the type of a real, which ANY does not.
+    // An IN list would round exact numbers to the type of a real, which ANY does not.
     if let Some(list) = list.filter(|list| !list.is_empty() && !list.iter().any(is_fraction)) {
         let test = Expr::InList { expr: Box::new(to_record(*expr)), list: list.clone(), negated };
         return Some(mark_quantified(test, &list));
@@ -497,12 +497,15 @@ pub(super) fn wrap_recursive_subqueries(query: &mut Query) {
     }
 }
 
-/// Returns whether an expression is a constant of type numeric that may have a fraction.
+/// Returns whether an expression is a real, or a constant of type numeric that may have a fraction.
 fn is_fraction(expr: &Expr) -> bool {
     match expr {
         Expr::Nested(inner) | Expr::UnaryOp { expr: inner, .. } => is_fraction(inner),
         Expr::Value(value) => matches!(&value.value, Value::Number(digits, _) if digits.contains('.')),
         Expr::Function(function) => system_name(&function.name).as_deref() == Some("pg_numeric"),
+        Expr::Cast { data_type, .. } => {
+            matches!(data_type, DataType::Real | DataType::Float4 | DataType::Float(ExactNumberInfo::Precision(..=24)))
+        }
         _ => false,
     }
 }

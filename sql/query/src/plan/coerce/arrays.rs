@@ -70,13 +70,20 @@ impl Coercer<'_> {
     }
 
     /// Converts numbers or times, and arrays of them, to a common element type. DataFusion would add trailing zeros to
-    /// numerics, and take local times for UTC.
+    /// numerics, and take local times for UTC. Texts beside an array of `jsonb` are parsed.
     pub(super) fn unify_elements(&self, args: Vec<Expr>) -> Result<Vec<Expr>> {
         let mut args: Vec<Expr> = args.into_iter().map(narrow_literal).collect();
         super::distant_times::drop_nanos_beside_distant(self, &mut args);
         let Some(types) = args.iter().map(|arg| self.expr_type(arg)).collect::<Option<Vec<_>>>() else {
             return Ok(args);
         };
+        let is_jsonb = |arg: &Expr| self.jsonb_label(arg) == Some(TypeLabel::JSONB);
+        if args.iter().zip(&types).any(|(arg, arg_type)| arg_type.arrow.is_nested() && is_jsonb(arg)) {
+            return Ok(args
+                .into_iter()
+                .map(|arg| if is_jsonb(&arg) { arg } else { parse_as_jsonb(self, arg) })
+                .collect());
+        }
         if let Some(array) = types.iter().find(|arg_type| {
             list_ndims(&arg_type.arrow) == 1
                 && !base_type(&arg_type.arrow).is_string()
@@ -183,6 +190,13 @@ impl Coercer<'_> {
             _ => Ok(operand),
         }
     }
+}
+
+/// Converts a text, or an array of texts, to `jsonb`. Returns other values unchanged.
+fn parse_as_jsonb(coercer: &Coercer<'_>, value: Expr) -> Expr {
+    let Some(arrow) = coercer.arrow_type(&value).filter(|arrow| base_type(arrow).is_string()) else { return value };
+    let to = PgType::JSONB.array_type().filter(|_| arrow.is_nested()).unwrap_or(PgType::JSONB);
+    attach_label(conversion(value, to, arrow), TypeLabel::JSONB)
 }
 
 /// Prints the elements in the first argument of `array_to_string`, unless DataFusion prints them as PostgreSQL does.

@@ -33,29 +33,29 @@ impl Coercer<'_> {
                 **when = self.canonicalize(std::mem::take(when), pg_type)?;
             }
         }
-        // For each operand in turn, whether it is an array.
-        let arrays: &[bool] = match &expr {
+        // The positions of the operands that are arrays.
+        let arrays = match &expr {
             Expr::ScalarFunction(call) => match call.name() {
-                "pg_any" | "array_prepend" => &[false, true],
-                "array_append" | "array_position" | "array_positions" | "array_replace_all" | "pg_array_remove" => {
-                    &[true]
-                }
-                "nullif" => &[],
+                "pg_any" | "array_prepend" => 1..2,
+                "array_append" | "array_position" | "array_positions" | "array_replace_all" | "pg_array_remove" => 0..1,
+                "array_concat" | "array_has_all" | "array_has_any" => 0..usize::MAX,
+                "nullif" => 0..0,
                 _ => return Ok(expr),
             },
-            other if compares_operands(other) => &[],
+            other if compares_operands(other) => 0..0,
             _ => return Ok(expr),
         };
         let mut found = None;
         expr.apply_children(|operand| {
-            found = found.or_else(|| {
-                if arrays.is_empty() { self.canonical_scalar_type(operand) } else { self.canonical_type(operand) }
-            });
+            found = found.or_else(|| Some((self.canonical_type(operand)?, self.arrow_type(operand)?.is_nested())));
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let Some(element) = found else { return Ok(expr) };
-        let mut arrays = arrays.iter();
-        let mut next_type = || element.array_type().filter(|_| arrays.next() == Some(&true)).unwrap_or(element);
+        let Some((element, is_array)) = found else { return Ok(expr) };
+
+        // Only arrays are compared with an array.
+        let arrays = if arrays.is_empty() && is_array { 0..usize::MAX } else { arrays };
+        let mut are_arrays = (0..).map(|at| arrays.contains(&at));
+        let mut next_type = || element.array_type().filter(|_| are_arrays.next() == Some(true)).unwrap_or(element);
         expr.map_children(|operand| self.canonicalize(operand, next_type()).map(Transformed::yes)).data()
     }
 
@@ -74,10 +74,9 @@ impl Coercer<'_> {
 
     fn canonicalize(&self, operand: Expr, pg_type: PgType) -> Result<Expr> {
         Ok(match without_casts(&operand) {
-            Expr::Literal(ScalarValue::Utf8(Some(text)), _) => {
-                lit(decode(pg_type, false, text.as_bytes(), &ValueSettings::default()).map_err(to_datafusion)?)
-            }
+            Expr::Literal(text @ ScalarValue::Utf8(Some(_)), _) => lit(canonicalize_value(text, pg_type)?),
             value @ (Expr::Placeholder(_) | Expr::Literal(..)) if self.canonical_type(value).is_some() => value.clone(),
+            Expr::Literal(array @ ScalarValue::List(_), _) => lit(canonicalize_value(array, pg_type)?),
             _ => operand,
         })
     }
@@ -93,6 +92,23 @@ impl Coercer<'_> {
             }
             _ => find_canonical_label(expr),
         }
+    }
+}
+
+/// Parses a text, or each text in an array, as a value of `pg_type`.
+fn canonicalize_value(value: &ScalarValue, pg_type: PgType) -> Result<ScalarValue> {
+    match value {
+        ScalarValue::Utf8(Some(text)) => {
+            decode(pg_type, false, text.as_bytes(), &ValueSettings::default()).map_err(to_datafusion)
+        }
+        ScalarValue::List(array) if !value.is_null() => {
+            let elements = array.value(0);
+            let element_type = find_canonical_type(pg_type).unwrap_or(pg_type);
+            let parse = |at| canonicalize_value(&ScalarValue::try_from_array(&elements, at)?, element_type);
+            let parsed = (0..elements.len()).map(parse).collect::<Result<Vec<_>>>()?;
+            Ok(ScalarValue::List(ScalarValue::new_list_nullable(&parsed, elements.data_type())))
+        }
+        other => Ok(other.clone()),
     }
 }
 

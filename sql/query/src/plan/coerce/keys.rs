@@ -31,12 +31,11 @@ use super::elements::needs_normal_form;
 use super::json::{build_ordering_key, read_label};
 use super::operators::call;
 use super::padding::{find_char_label, is_padded};
-use crate::plan::types::ExprType;
 use crate::tree::{PlanTree, Tree};
 use sql_functions::aggregate::{distinct_intervals, irreversible};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
 use sql_functions::pg::time::interval_compare::length_function;
-use sql_functions::pg::{NORMALIZE_FLOAT, conversion, float_normalizer, keyed_values};
+use sql_functions::pg::{NORMALIZE_FLOAT, float_normalizer, keyed_values};
 use syntax::pgtype::PgType;
 
 /// The reason for which a value is compared.
@@ -293,17 +292,9 @@ pub(super) fn build_unique_key(coercer: &Coercer<'_>, value: Expr) -> Expr {
 
 /// Coerces `array_remove` or `array_replace`, so that it finds all elements that are equal in SQL.
 pub(super) fn coerce_replacement(coercer: &Coercer<'_>, general: &ScalarUDF, args: Vec<Expr>) -> Result<Expr> {
-    let mut args = coercer.unify_elements(args)?;
+    let args = coercer.unify_elements(args)?;
     let label = args.first().and_then(|array| coercer.jsonb_label(array));
-    if let Some(label) = &label {
-        for argument in &mut args {
-            let value = match coercer.expr_type(argument).filter(ExprType::is_unknown) {
-                Some(_) if label.is_json() => conversion(std::mem::take(argument), PgType::JSONB, DataType::Utf8),
-                _ => std::mem::take(argument),
-            };
-            *argument = attach_label(value, label.clone());
-        }
-    }
+    let args: Vec<Expr> = args.into_iter().map(|argument| super::labels::with_label(argument, label.clone())).collect();
     let array = args.first().and_then(|array| coercer.arrow_type(array)).unwrap_or(DataType::Null);
     let needs_keys = label.is_some() || needs_normal_form(&array);
     let replacement = keyed_values::find_replacement(general.name()).filter(|_| needs_keys && list_ndims(&array) == 1);

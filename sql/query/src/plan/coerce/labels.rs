@@ -447,7 +447,8 @@ impl LabelInference {
             COMPARED_ARRAY if is_unknown(call.args.last()?) => args.next()?.filter(is_compared_type).map(forget_length),
             COMPARED_ARRAY => args.next_back()?.filter(is_compared_type),
             "array_min" | "array_max" => args.next()?.filter(is_compared_type),
-            name if name.starts_with(keyed_values::PREFIX) || name == "pg_bpchar_array" => args.next()?,
+            "array_compact" | "pg_bpchar_array" => args.next()?,
+            name if name.starts_with(keyed_values::PREFIX) => args.next()?,
             enums::CAST => enums::decode(call.args.get(1)?.as_literal()?.try_as_str()??).map(TypeLabel::Enum),
             "struct" => Some(TypeLabel::Row {
                 fields: args.map(|field| field.map(forget_length)).collect(),
