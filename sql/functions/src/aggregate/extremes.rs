@@ -1,13 +1,16 @@
 //! `min` and `max`. They are DataFusion's, except for two cases that it gets wrong. In groups of floats, a NaN makes it
-//! forget all earlier values, and an infinity can become the largest finite number. And it compares intervals by their
-//! fields instead of their lengths.
+//! forget all earlier values, and an infinity can become the largest finite number. And it knows no sort keys, such as
+//! the length of an interval or the position of an enum's label.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, Float64Array};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalMonthDayNanoType};
+use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, new_empty_array};
+use arrow::compute::{SortOptions, cast};
+use arrow::datatypes::DataType;
+use arrow::row::{OwnedRow, RowConverter, SortField};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
 use datafusion::logical_expr::function::AccumulatorArgs;
@@ -15,9 +18,10 @@ use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, Signature,
 };
-use model::types::interval::length_nanos;
 
 use super::runs::for_each_run;
+use crate::pg::casts::type_label::TypeLabel;
+use crate::pg::keyed_values::build_sort_keys;
 use crate::to_numbers;
 
 pub(super) fn all() -> [AggregateUDF; 2] {
@@ -57,17 +61,12 @@ impl AggregateUDFImpl for Extreme {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        match args.return_type() {
-            DataType::Interval(_) => Ok(IntervalExtreme::create(self.name() == "max", false)),
-            _ => self.0.accumulator(args),
-        }
+        KeyedExtreme::create(&args, self.name() == "max", false)?.map_or_else(|| self.0.accumulator(args), Ok)
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        match args.return_type() {
-            DataType::Interval(_) => Ok(IntervalExtreme::create(self.name() == "max", true)),
-            _ => self.0.create_sliding_accumulator(args),
-        }
+        KeyedExtreme::create(&args, self.name() == "max", true)?
+            .map_or_else(|| self.0.create_sliding_accumulator(args), Ok)
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
@@ -134,44 +133,72 @@ impl GroupsAccumulator for FloatExtremes {
     }
 }
 
-/// The shortest or longest interval of a window frame. Of equal ones, it is the last.
-#[derive(Debug, Default)]
-struct IntervalExtreme {
-    is_max: bool,
+/// The least or greatest value by its sort key. Of equal ones, it is the last.
+#[derive(Debug)]
+struct KeyedExtreme {
+    data_type: DataType,
+    label: Option<TypeLabel>,
+    converter: RowConverter,
+    /// How the result compares with the values that it beats.
+    winning_order: Ordering,
     /// Whether rows also leave the frame.
     is_sliding: bool,
-    /// The intervals that no later one equals or beats, each with the number of its row. The first is the result.
-    candidates: VecDeque<(usize, IntervalMonthDayNano)>,
+    /// The values that no later one equals or beats. The first is the result.
+    candidates: VecDeque<Candidate>,
     /// The numbers of the rows in the frame.
-    rows: std::ops::Range<usize>,
+    rows: Range<usize>,
 }
 
-impl IntervalExtreme {
-    fn create(is_max: bool, is_sliding: bool) -> Box<dyn Accumulator> {
-        Box::new(Self { is_max, is_sliding, ..Self::default() })
+#[derive(Debug)]
+struct Candidate {
+    row: usize,
+    key: OwnedRow,
+    value: ScalarValue,
+}
+
+impl KeyedExtreme {
+    /// Returns `None` if DataFusion orders the argument's type correctly.
+    fn create(args: &AccumulatorArgs, is_max: bool, is_sliding: bool) -> Result<Option<Box<dyn Accumulator>>> {
+        let data_type = args.return_type().clone();
+        let label = args.expr_fields.first().and_then(|field| TypeLabel::from_field(field));
+        let label = label.filter(|label| label.needs_key() || label.find_ordered().is_some());
+        if label.is_none() && !data_type.is_nested() && !matches!(data_type, DataType::Interval(_)) {
+            return Ok(None);
+        }
+
+        let key_type = build_sort_keys(&new_empty_array(&data_type), label.as_ref())?.data_type().clone();
+        let nulls_last = SortOptions { descending: false, nulls_first: false };
+        Ok(Some(Box::new(Self {
+            data_type,
+            label,
+            converter: RowConverter::new(vec![SortField::new_with_options(key_type, nulls_last)])?,
+            winning_order: if is_max { Ordering::Greater } else { Ordering::Less },
+            is_sliding,
+            candidates: VecDeque::new(),
+            rows: 0..0,
+        })))
     }
 }
 
-impl Accumulator for IntervalExtreme {
+impl Accumulator for KeyedExtreme {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let sign = if self.is_max { 1 } else { -1 };
-        let rank = |interval| sign * length_nanos(interval);
-        for interval in values[0].as_primitive::<IntervalMonthDayNanoType>() {
-            if let Some(interval) = interval {
-                let better = self.candidates.partition_point(|(_, earlier)| rank(*earlier) > rank(interval));
-                self.candidates.truncate(better);
-                if self.is_sliding || better == 0 {
-                    self.candidates.push_back((self.rows.end, interval));
-                }
+        let values = &values[0];
+        let keys = self.converter.convert_columns(&[build_sort_keys(values, self.label.as_ref())?])?;
+        for (at, key) in keys.iter().enumerate().filter(|(at, _)| values.is_valid(*at)) {
+            let better = self.candidates.partition_point(|earlier| earlier.key.row().cmp(&key) == self.winning_order);
+            self.candidates.truncate(better);
+            if self.is_sliding || better == 0 {
+                let value = ScalarValue::try_from_array(values, at)?.compacted();
+                self.candidates.push_back(Candidate { row: self.rows.end + at, key: key.owned(), value });
             }
-            self.rows.end += 1;
         }
+        self.rows.end += values.len();
         Ok(())
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         self.rows.start += values[0].len();
-        self.candidates.drain(..self.candidates.partition_point(|(row, _)| *row < self.rows.start));
+        self.candidates.drain(..self.candidates.partition_point(|candidate| candidate.row < self.rows.start));
         Ok(())
     }
 
@@ -188,10 +215,14 @@ impl Accumulator for IntervalExtreme {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(ScalarValue::IntervalMonthDayNano(self.candidates.front().map(|(_, interval)| *interval)))
+        match self.candidates.front() {
+            Some(best) => Ok(best.value.clone()),
+            None => ScalarValue::try_from(&self.data_type),
+        }
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.candidates.capacity() * size_of::<(usize, IntervalMonthDayNano)>()
+        let measure = |candidate: &Candidate| candidate.key.as_ref().len() + candidate.value.size();
+        size_of_val(self) + self.converter.size() + self.candidates.iter().map(measure).sum::<usize>()
     }
 }

@@ -190,12 +190,17 @@ impl Coercer<'_> {
         }
 
         let [arg] = params.args.as_slice() else { return call };
-        let has_key = || self.returns_interval(arg) || self.find_key_label(arg).is_some();
+        let has_key = || {
+            self.returns_interval(arg)
+                || self.find_key_label(arg).is_some()
+                || self.arrow_type(arg).as_ref().is_some_and(needs_normal_form)
+        };
         match call.func.name() {
             // Among equal values, the last one is returned.
             "min" | "max" if has_key() => {
                 let key = self.comparison_key(arg.clone(), Purpose::FinalOrder);
                 params.order_by = vec![Sort { expr: key, asc: call.func.name() == "max", nulls_first: true }];
+                self.separate_null_order(&mut params.order_by);
                 params.distinct = false;
                 call.func = last_value_udaf();
             }
@@ -211,7 +216,7 @@ impl Coercer<'_> {
     }
 
     /// Returns the label of a value, if a function needs it to compute the value's key.
-    fn find_key_label(&self, value: &Expr) -> Option<TypeLabel> {
+    pub(super) fn find_key_label(&self, value: &Expr) -> Option<TypeLabel> {
         self.find_ordered_label(value).or_else(|| read_label(value, self.schema).filter(TypeLabel::needs_key))
     }
 

@@ -440,6 +440,11 @@ impl Coercer<'_> {
             exact_args.for_each(|arg| *arg = cast_to(std::mem::take(arg), DataType::Float64));
         }
         let params = &mut call.params;
+        // The optimizer may drop the label of a column, which these functions read at run time.
+        if let ("min" | "max", [value]) = (call.fun.name(), params.args.as_mut_slice()) {
+            let label = self.find_key_label(value);
+            *value = labels::with_label(std::mem::take(value), label);
+        }
         let keys = params.order_by.iter_mut().map(|sort| &mut sort.expr).chain(&mut params.partition_by);
         keys.for_each(|key| self.replace_key(key, keys::Purpose::Order));
         self.separate_null_order(&mut params.order_by);

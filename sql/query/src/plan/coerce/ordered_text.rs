@@ -68,11 +68,6 @@ impl Coercer<'_> {
             }
             Expr::ScalarFunction(call) if call.name().contains("percentile") => "a percentile",
             Expr::AggregateFunction(call) if call.func.name() == "mode" && order == TypeLabel::INET => "mode",
-            Expr::WindowFunction(call)
-                if matches!(call.fun.name(), "min" | "max") && has_order(call.params.args.first()) =>
-            {
-                "min or max with OVER"
-            }
             Expr::AggregateFunction(call)
                 if call.params.distinct && has_order(call.params.order_by.first().map(|key| &key.expr)) =>
             {
