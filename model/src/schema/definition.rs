@@ -95,7 +95,7 @@ pub type Dialect = [String; 3];
 /// The settings by which a dialect changes the result of a query.
 pub const DIALECT_SETTINGS: [&str; 3] = ["division", "functions", "results"];
 
-/// A sum or an average of integers. It is stored as a bigint or a double, but computes like a numeric.
+/// The mark of a sum or an average that is stored as a bigint or a double, but read as a numeric.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Total {
     /// The number of decimals, if it is a rounded average.

@@ -4,7 +4,6 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use model::{Error, Result, SqlState, error, fail};
 use syntax::expansion::ExpansionBudget;
-use syntax::pgtype::PgType;
 use syntax::scalar::InputRules;
 use syntax::statement::block::{Block, Raise, Step, find_condition};
 use syntax::statement::{ParsedStatement, Statement};
@@ -13,7 +12,7 @@ use super::Session;
 use super::block_variables::Variables;
 use super::summary::summarize;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
-use crate::statement::literal_rows::{LiteralColumn, LiteralRows};
+use crate::statement::literal_rows::{LiteralRows};
 use crate::values::{Notice, Outcome, Rows};
 
 /// A name that no client can write.
@@ -145,10 +144,7 @@ impl BlockRunner<'_> {
             }
             Step::For(names, query, steps) => {
                 let rows = self.query(query).await?;
-                let mut result = LiteralRows::read(&self.session.context, rows).await?;
-                for total in self.find_totals(query).await? {
-                    result.columns[total] = LiteralColumn::new(&result.columns[total].name, PgType::NUMERIC);
-                }
+                let result = LiteralRows::read(&self.session.context, rows).await?;
 
                 // A query without rows leaves the variables NULL.
                 self.variables.assign(names, &result.columns, &[])?;
@@ -190,15 +186,6 @@ impl BlockRunner<'_> {
             Outcome::Rows(rows) => Ok(rows),
             _ => fail!(SyntaxError, "FOR needs a statement that returns rows"),
         }
-    }
-
-    /// Returns the outputs of a query that are sums or averages of integers. They calculate as numerics.
-    async fn find_totals(&mut self, statement: &ParsedStatement) -> Result<Vec<usize>> {
-        let context = &self.session.context;
-        let (statement, _memory) = self.variables.substitute(context, statement).await?;
-        let Statement::Query(query) = statement.statement else { return Ok(Vec::new()) };
-        let planned = Box::pin(context.planner.plan_query(&query, context.plan_context().with_findings(), &[])).await?;
-        Ok(planned.context.take_findings().totals.into_keys().collect())
     }
 
     /// Returns the value of an expression as the session would print it.

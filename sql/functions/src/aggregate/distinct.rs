@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use datafusion::arrow::array::{Array, ArrayRef};
-use datafusion::arrow::datatypes::DataType;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::Accumulator;
 
@@ -13,9 +12,8 @@ pub(super) struct DistinctAccumulator {
     values: HashMap<ScalarValue, u64>,
     /// The heap memory owned by the values in bytes, excluding their slots in the set.
     bytes: usize,
-    data_type: DataType,
-    inner: fn(bool, &DataType) -> Result<Box<dyn Accumulator>>,
-    average: bool,
+    /// Creates the accumulator that sums or averages the values.
+    inner: Box<dyn Fn() -> Result<Box<dyn Accumulator>> + Send + Sync>,
 }
 
 impl std::fmt::Debug for DistinctAccumulator {
@@ -25,13 +23,8 @@ impl std::fmt::Debug for DistinctAccumulator {
 }
 
 impl DistinctAccumulator {
-    /// Creates an empty accumulator. `inner` creates the accumulator that sums or averages the values of `data_type`.
-    pub(super) fn new(
-        average: bool,
-        data_type: DataType,
-        inner: fn(bool, &DataType) -> Result<Box<dyn Accumulator>>,
-    ) -> Self {
-        Self { values: HashMap::new(), bytes: 0, data_type, inner, average }
+    pub(super) fn new(inner: impl Fn() -> Result<Box<dyn Accumulator>> + Send + Sync + 'static) -> Self {
+        Self { values: HashMap::new(), bytes: 0, inner: Box::new(inner) }
     }
 }
 
@@ -65,7 +58,7 @@ impl Accumulator for DistinctAccumulator {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let mut inner = (self.inner)(self.average, &self.data_type)?;
+        let mut inner = (self.inner)()?;
         if !self.values.is_empty() {
             // Sort the values, so that a sum of floats rounds the same way every time.
             let mut values: Vec<ScalarValue> = self.values.keys().cloned().collect();

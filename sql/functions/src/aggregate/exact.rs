@@ -17,7 +17,7 @@ use model::error;
 use super::passes_filter;
 use crate::pg::numeric;
 use sql_context::error::to_datafusion;
-use syntax::pgvalue::numeric::NumericShape;
+use syntax::pgvalue::numeric::{NumericShape, rescale_value};
 
 /// The average number of consecutive rows of a group from which they are added up together.
 const RUN_ROWS_MIN: usize = 32;
@@ -33,7 +33,15 @@ pub(super) struct ExactTotal {
     pub(super) result: DataType,
 }
 
-/// Returns the type of the average of numerics, which has the scale that PostgreSQL uses.
+/// The digits that a sum of numerics gets beyond those of its terms.
+const SUM_GROWTH: NumericShape = NumericShape::fixed(10, 0);
+
+/// Returns the numeric type of a sum.
+pub(super) fn sum_type(input: &DataType) -> DataType {
+    if input.is_integer() { state_type(input) } else { shape_of(input).product(SUM_GROWTH).arrow() }
+}
+
+/// Returns the numeric type of an average, which has the scale that PostgreSQL uses.
 pub(super) fn average_type(input: &DataType) -> DataType {
     shape_of(input).quotient(COUNT).arrow()
 }
@@ -108,7 +116,9 @@ impl WideType for Decimal128Type {
             DataType::UInt64 => {
                 Arc::new(sums.try_unary::<_, UInt64Type, _>(u64::try_from).map_err(|_| call.overflow())?)
             }
-            _ => Arc::new(sums.iter().zip(counts).map(divide).collect::<Float64Array>()),
+            DataType::Float64 => Arc::new(sums.iter().zip(counts).map(divide).collect::<Float64Array>()),
+            _ if call.is_average => return Decimal256Type::finish(call, &sums.unary(i256::from_i128), counts),
+            _ => Arc::new(sums.clone()),
         })
     }
 }
@@ -125,7 +135,8 @@ impl WideType for Decimal256Type {
             Some(sum) if call.is_average => {
                 numeric::quotient((sum, input), (i256::from_i128((*count).into()), COUNT), result).map(Some)
             }
-            sum => Ok(sum),
+            Some(sum) => rescale_value(sum, input.scale, result.scale).map(Some).ok_or_else(|| call.overflow()),
+            None => Ok(None),
         };
         numeric::from_unscaled(sums.iter().zip(counts).map(finish).collect::<Result<_>>()?, &call.result)
     }

@@ -1,5 +1,5 @@
 //! Aggregate functions, including TDengine's selection functions ([`selection`]) and sums that detect overflow and
-//! compensate for rounding ([`sum`]).
+//! compensate for rounding (`sum`).
 
 pub mod bucket_counts;
 pub mod bytea_agg;
@@ -16,8 +16,10 @@ pub(crate) mod moving;
 mod runs;
 pub mod selection;
 pub(crate) mod series_points;
-pub mod sum;
+mod sum;
 pub mod twa;
+
+use std::sync::{Arc, LazyLock};
 
 use datafusion::arrow::array::{ArrayRef, BooleanArray};
 use datafusion::common::{Result, ScalarValue};
@@ -28,13 +30,23 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumula
 #[must_use]
 pub fn all() -> Vec<AggregateUDF> {
     let mut functions = selection::all();
-    functions.extend(sum::all());
+    functions.extend(sum::all(false));
     functions.extend([false, true].map(distinct_intervals::function));
     functions.extend(twa::all());
     functions.extend(extremes::all());
     functions.extend(moving::all());
     functions.extend([mode::function(), histogram::function(), bucket_counts::function(), series_points::function()]);
     functions
+}
+
+/// The variants of `sum`, `avg` and the variances whose results for exact numbers are numerics.
+pub static NUMERIC_VARIANTS: LazyLock<Vec<Arc<AggregateUDF>>> =
+    LazyLock::new(|| sum::all(true).into_iter().chain(moving::list_variances(true)).map(Arc::new).collect());
+
+/// Returns the one of [`NUMERIC_VARIANTS`] that has this name.
+#[must_use]
+pub fn find_numeric_variant(name: &str) -> Option<Arc<AggregateUDF>> {
+    NUMERIC_VARIANTS.iter().find(|function| function.name() == name).cloned()
 }
 
 /// Adapts a [`GroupsAccumulator`] to DataFusion's [`Accumulator`] interface by using a single group.

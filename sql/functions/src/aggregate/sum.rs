@@ -1,8 +1,9 @@
 //! `sum` and `avg`. Floats are summed with Neumaier compensation, and exact sums are checked for overflow.
 //!
-//! Result types follow TDengine: integers sum to BIGINT or BIGINT UNSIGNED, and floats to DOUBLE. `avg` returns a
-//! DOUBLE, or a numeric for DECIMAL input. Integers and numerics are handled by [`super::exact`], and sliding frames of
-//! floats by [`super::moving`]. Sums of intervals are left to DataFusion.
+//! The functions that are registered have TDengine's result types: integers sum to BIGINT or BIGINT UNSIGNED, and their
+//! average is a DOUBLE. Each has a [variant](super::find_numeric_variant) that returns a numeric instead. Integers and
+//! numerics are handled by [`super::exact`], and sliding frames of floats by [`super::moving`]. Sums of intervals are
+//! left to DataFusion.
 
 use std::sync::Arc;
 
@@ -26,23 +27,21 @@ use super::{SingleGroup, moving, passes_filter, take_emitted};
 use sql_context::error::to_datafusion;
 
 /// Returns the aggregate functions `sum` and `avg`.
-#[must_use]
-pub fn all() -> Vec<AggregateUDF> {
-    vec![AggregateUDF::from(Sum::new(false)), AggregateUDF::from(Sum::new(true))]
+pub(super) fn all(returns_numeric: bool) -> [AggregateUDF; 2] {
+    let signature = || Signature::user_defined(Volatility::Immutable);
+    [false, true].map(|average| AggregateUDF::from(Sum { average, returns_numeric, signature: signature() }))
 }
 
 /// The aggregate function `sum`, or `avg` if `average` is set.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Sum {
     average: bool,
+    /// Whether the result for integers is a numeric.
+    returns_numeric: bool,
     signature: Signature,
 }
 
 impl Sum {
-    fn new(average: bool) -> Self {
-        Self { average, signature: Signature::user_defined(Volatility::Immutable) }
-    }
-
     fn builtin(&self) -> Arc<AggregateUDF> {
         if self.average { avg_udaf() } else { sum_udaf() }
     }
@@ -54,6 +53,16 @@ impl Sum {
     fn exact_total(&self, input: &DataType) -> Result<ExactTotal> {
         let result = self.return_type(std::slice::from_ref(input))?;
         Ok(ExactTotal { is_average: self.average, input: input.clone(), result })
+    }
+
+    /// Creates the accumulator for a call without DISTINCT.
+    fn new_accumulator(&self, input: &DataType) -> Result<Box<dyn Accumulator>> {
+        let average = self.average;
+        Ok(match input {
+            DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
+            DataType::Interval(_) => Box::new(super::interval_average::IntervalAverage::default()),
+            exact => self.exact_total(exact)?.accumulator(),
+        })
     }
 }
 
@@ -93,9 +102,11 @@ impl AggregateUDFImpl for Sum {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match &args[0] {
-            input if self.average && input.is_decimal() => Ok(exact::average_type(input)),
+            input if input.is_decimal() || input.is_integer() && self.returns_numeric => {
+                Ok(if self.average { exact::average_type(input) } else { exact::sum_type(input) })
+            }
             input if self.average && input.is_integer() => Ok(DataType::Float64),
-            input if self.has_custom_accumulator(input) && !input.is_decimal() => Ok(input.clone()),
+            input if self.has_custom_accumulator(input) => Ok(input.clone()),
             _ => self.builtin().inner().return_type(args),
         }
     }
@@ -119,9 +130,10 @@ impl AggregateUDFImpl for Sum {
         match args.expr_fields[0].data_type() {
             input if !self.has_custom_accumulator(input) => self.builtin().inner().accumulator(args),
             input if args.is_distinct => {
-                Ok(Box::new(DistinctAccumulator::new(self.average, input.clone(), new_accumulator)))
+                let (function, input) = (self.clone(), input.clone());
+                Ok(Box::new(DistinctAccumulator::new(move || function.new_accumulator(&input))))
             }
-            input => new_accumulator(self.average, input),
+            input => self.new_accumulator(input),
         }
     }
 
@@ -147,15 +159,6 @@ impl AggregateUDFImpl for Sum {
             _ => self.builtin().inner().create_groups_accumulator(args),
         }
     }
-}
-
-/// Creates the accumulator for a sum or average without DISTINCT.
-fn new_accumulator(average: bool, input: &DataType) -> Result<Box<dyn Accumulator>> {
-    Ok(match input {
-        DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
-        DataType::Interval(_) => Box::new(super::interval_average::IntervalAverage::default()),
-        exact => Sum::new(average).exact_total(exact)?.accumulator(),
-    })
 }
 
 /// Per-group sums with Neumaier compensation: the rounding error of each addition is accumulated separately.

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, Decimal128Array, Decimal256Array, PrimitiveArray};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Field, FieldRef, i256};
+use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Field, FieldRef, Int64Type, i256};
 use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{
     ColumnarValue, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
@@ -53,8 +53,14 @@ operators! {
     MODULO = Modulo
 }
 
-fn overflow() -> datafusion::error::DataFusionError {
+pub(crate) fn overflow() -> datafusion::error::DataFusionError {
     to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"))
+}
+
+fn underflow(quotient: NumericShape) -> datafusion::error::DataFusionError {
+    let error = error!(NumericValueOutOfRange, "value underflows numeric format");
+    let hint = format!("This quotient has {} decimals, and would be 0. Divide doubles instead.", quotient.scale);
+    to_datafusion(error.with_hint(hint))
 }
 
 fn division_by_zero() -> datafusion::error::DataFusionError {
@@ -77,6 +83,10 @@ pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
         DataType::Decimal128(_, scale) => {
             let wide: Decimal256Array = array.as_primitive::<Decimal128Type>().unary(i256::from_i128);
             return Ok(wide.with_data_type(DataType::Decimal256(76, *scale)));
+        }
+        DataType::Int64 => {
+            let wide: Decimal256Array = array.as_primitive::<Int64Type>().unary(i256::from);
+            return Ok(wide.with_data_type(DataType::Decimal256(76, 0)));
         }
         _ => cast(array, &DataType::Decimal256(76, 0))?,
     };
@@ -130,7 +140,10 @@ impl NumericOperator {
             }
             _ if right.0 == i256::ZERO => Err(division_by_zero()),
             Operator::Modulo => aligned().and_then(|(a, b)| a.checked_rem(b).ok_or_else(overflow)),
-            _ => quotient(left, right, to),
+            _ => match quotient(left, right, to)? {
+                i256::ZERO if left.0 != i256::ZERO => Err(underflow(to)),
+                result => Ok(result),
+            },
         }
     }
 }
@@ -154,9 +167,17 @@ pub fn quotient(left: (i256, NumericShape), right: (i256, NumericShape), to: Num
 /// rounded quotient does too.
 fn divide_large(operands: [i256; 2], exponents: [u32; 2]) -> Option<i256> {
     let [dividend, divisor] = [0, 1].map(|at| to_big_integer(operands[at]) * BigInt::from(10).pow(exponents[at]));
-    // Division truncates towards zero, so this rounds halves away from it.
-    let doubled = (dividend * 2_i32).checked_div(&divisor)?;
-    i256::from_string(&(&doubled - &doubled / 2_i32).to_string())
+    from_big_integer(&divide_big_integers(dividend, &divisor))
+}
+
+/// Divides by a number other than zero, and rounds halves away from zero.
+pub(crate) fn divide_big_integers(dividend: BigInt, divisor: &BigInt) -> BigInt {
+    let doubled = dividend * 2_i32 / divisor;
+    &doubled - &doubled / 2_i32
+}
+
+pub(crate) fn from_big_integer(value: &BigInt) -> Option<i256> {
+    i128::try_from(value).ok().map(i256::from_i128).or_else(|| i256::from_string(&value.to_string()))
 }
 
 pub(crate) fn to_big_integer(value: i256) -> BigInt {

@@ -33,12 +33,12 @@ use super::runtime::query_state::QueryState;
 use super::runtime::series;
 use super::semantics::{
     frame_exclusion, guards, lateral, nested, null_rows, outer_aggregates, pinned_zone, range_frames, sequence_calls,
-    shared_operands,
+    shared_operands, stored_totals,
 };
 use super::workarounds::{
     coarse_times, computed_keys, duplicates, dynamic_filters, equal_literals, false_constants, false_orders, filters,
     in_lists, lost_keys, lost_orders, merge_joins, merges, nested_loops, null_keys, offsets, per_row, pinned_filters,
-    top_k,
+    top_k, wider_sums,
 };
 use super::{asof_join, coerce, decorrelate, fill, latest, parameters, sharing};
 use crate::exec::fill::FillSpec;
@@ -48,12 +48,11 @@ use crate::tree::PlanTree;
 
 /// Rewrites the plan that DataFusion has built from the syntax, and coerces its types.
 pub(super) fn assign_types(plan: LogicalPlan, context: &PlanContext) -> Result<LogicalPlan> {
-    // These three change what an expression means, so they precede the passes that infer types.
+    // These four change what an expression means, so they precede the passes that infer types.
     let plan = null_rows::test_fields(plan)?;
     let plan = pinned_zone::apply(plan, context)?;
     let plan = outer_aggregates::lift(plan)?;
-    // This must tell the user's casts from those that coercion adds.
-    let plan = coerce::totals::convert_operands(plan, context)?;
+    let plan = stored_totals::read_as_numerics(plan, context)?;
 
     // These two create expressions and subqueries, which need types like all others.
     let plan = lateral::flatten(plan)?;
@@ -251,6 +250,7 @@ impl RuleSet {
             .map(null_keys::spell_out_null_equality)
             .map(lost_keys::keep_join_keys)
             .map(duplicates::keep_equal_windows)
+            .map(wider_sums::keep_types)
             .map(equal_literals::remove_metadata)
             .map(pinned_filters::pin_conditions)
             .map(|rule| if self == Self::Required { rule } else { widening_casts::narrow_literals(rule) });

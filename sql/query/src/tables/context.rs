@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use model::access::TagCondition;
 use model::catalog::Database;
-use model::schema::definition::Total;
 use model::schema::namespace::SearchPath;
 use model::schema::{Column, Relation};
 use model::write::Overlay;
@@ -127,8 +126,6 @@ pub struct Findings {
     pub times: HashMap<String, PgType>,
     /// Whether the query converts between instants and local times in the session's zone.
     pub reads_zone: bool,
-    /// The outputs that are sums or averages of integers, by their index.
-    pub totals: HashMap<usize, Total>,
 }
 
 /// The warnings of code that cannot change the session, such as the planner. A repeated one is kept once.
@@ -163,10 +160,7 @@ pub struct PlanContext {
     pub database: String,
     /// The timestamp precision of the tables that the statement reads, unless it is simply the current database's.
     pub(crate) table_precision: TablePrecision,
-    /// The indexes of the query's outputs that will be written to integer columns, as by `INSERT … SELECT`. An average
-    /// in such an output is rounded by the rules for `numeric`, as in PostgreSQL.
-    pub(crate) integer_outputs: Vec<usize>,
-    /// The indexes of the query's outputs that will be written to columns of any type.
+    /// The indexes of the query's outputs that will be written to columns.
     pub(crate) assigned_outputs: Vec<usize>,
     /// Those of them whose columns are known to be no arrays.
     pub(crate) scalar_outputs: Vec<usize>,
@@ -215,6 +209,8 @@ pub struct PlanContext {
     pub origin: super::SqlOrigin,
     /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
     pub tdengine_functions: bool,
+    /// Whether sums and averages have TDengine's types in any dialect.
+    pub has_tdengine_totals: bool,
     /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
     /// PostgreSQL's.
     pub tdengine_results: bool,
@@ -251,7 +247,7 @@ impl PlanContext {
             has_private_catalog: false,
             database: database.into(),
             table_precision: TablePrecision::default(),
-            integer_outputs: Vec::new(),
+            has_tdengine_totals: false,
             assigned_outputs: Vec::new(),
             scalar_outputs: Vec::new(),
             target_precision: None,
@@ -361,6 +357,12 @@ impl PlanContext {
         }
     }
 
+    /// Returns whether sums, averages and variances of exact numbers have PostgreSQL's types. TDengine's would make the
+    /// quotient of a sum an integer, unless `/` divides doubles.
+    pub(crate) const fn has_numeric_totals(&self) -> bool {
+        !(self.has_tdengine_totals || self.tdengine_functions && self.double_division)
+    }
+
     /// Fails with `error`, which is PostgreSQL's for a mistake, if mistakes are refused.
     pub(crate) fn refuse_mistake(&self, error: model::Error) -> model::Result<()> {
         if !self.refuses_mistakes {
@@ -420,19 +422,15 @@ impl PlanContext {
         self
     }
 
-    /// Returns this context for a query whose results are written to the table columns `columns`. Records which of them
-    /// are integers, so that averages stored there round as in PostgreSQL.
+    /// Returns this context for a query whose results are written to the table columns `columns`.
     pub fn with_target_columns<'c>(
         mut self: Arc<Self>,
         columns: impl Iterator<Item = Option<&'c Column>>,
     ) -> Arc<Self> {
-        let is_integer = |column: &Column| column.data_type.arrow(Precision::default()).is_integer();
         let context = Arc::make_mut(&mut self);
-        context.integer_outputs.clear();
         context.assigned_outputs.clear();
         context.scalar_outputs.clear();
         for (at, column) in columns.enumerate().filter_map(|(at, column)| Some((at, column?))) {
-            context.integer_outputs.extend(is_integer(column).then_some(at));
             context.assigned_outputs.push(at);
             context.scalar_outputs.extend((!matches!(column.data_type, model::DataType::Array(_))).then_some(at));
         }
@@ -509,7 +507,7 @@ impl PlanContext {
             interval_style,
             now_us: _,
             table_precision: _,
-            integer_outputs,
+            has_tdengine_totals,
             assigned_outputs,
             scalar_outputs,
             target_precision,
@@ -542,7 +540,7 @@ impl PlanContext {
         } = self;
 
         *database == other.database
-            && *integer_outputs == other.integer_outputs
+            && *has_tdengine_totals == other.has_tdengine_totals
             && *assigned_outputs == other.assigned_outputs
             && *scalar_outputs == other.scalar_outputs
             && *target_precision == other.target_precision

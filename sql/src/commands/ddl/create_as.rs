@@ -38,10 +38,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
 
     // Only a materialized view comes with constraints. Its sources need not be populated yet.
     let access = if create.constraints.is_empty() { ReadAccess::Checked } else { ReadAccess::Deferred };
-    let planned = context
-        .planner
-        .plan_query(&query, context.plan_context().with_read_access(access).with_findings(), &[])
-        .await?;
+    let planned = context.planner.plan_query(&query, context.plan_context().with_read_access(access), &[]).await?;
 
     // The query's outputs become the columns. The catalog assigns their ids later.
     let fields = planned.plan.schema().fields().iter().zip(planned.columns.iter());
@@ -59,7 +56,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
         keep_text_types(&mut create.columns, &planned.columns)?;
     }
 
-    let properties = list_column_properties(&planned, is_plain).into_iter();
+    let properties = list_column_properties(&planned).into_iter();
     create.constraints.extend(properties.map(|property| Constraint::new(ConstraintKind::Property(Box::new(property)))));
     if empty {
         create_table(context, create).await?;
@@ -119,15 +116,12 @@ fn keep_text_types(columns: &mut [Column], outputs: &[OutputColumn]) -> Result<(
     Ok(())
 }
 
-/// Returns what the types of a query's columns do not show: which of them are enums or totals.
-fn list_column_properties(planned: &PlannedQuery, stores_totals: bool) -> Vec<Property> {
-    let totals = planned.context.take_findings().totals;
-    let fields = planned.plan.schema().fields().iter().enumerate().zip((1..).map(ColumnId));
-    let properties = fields.filter_map(|((at, field), id)| match TypeLabel::from_field(field) {
-        Some(TypeLabel::Enum(enum_type)) if field.data_type().is_string() => {
-            Some(Property::EnumColumn((id, enum_type)))
-        }
-        _ => totals.get(&at).filter(|_| stores_totals).map(|total| Property::Total((id, *total))),
+/// Returns what the types of a query's columns do not show: which of them are enums.
+fn list_column_properties(planned: &PlannedQuery) -> Vec<Property> {
+    let fields = planned.plan.schema().fields().iter().zip((1..).map(ColumnId));
+    let properties = fields.filter_map(|(field, id)| match TypeLabel::from_field(field)? {
+        TypeLabel::Enum(enum_type) if field.data_type().is_string() => Some(Property::EnumColumn((id, enum_type))),
+        _ => None,
     });
     properties.collect()
 }

@@ -33,6 +33,7 @@ pub(crate) mod tag_changes;
 mod taken_rows;
 mod target;
 pub(crate) mod topics;
+mod totals;
 mod view_rows;
 mod views;
 pub(crate) mod whole_rows;

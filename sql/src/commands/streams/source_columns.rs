@@ -20,6 +20,7 @@ use syntax::parser::{rename_word, replace_source};
 use super::shape::QueryShape;
 use super::source::{load_select, open_owner_session, parse_select, source_name};
 use super::target::choose_type;
+use super::totals::Totals;
 use crate::commands::ddl::series_columns::{check_stored_values, widen_column};
 use crate::statement::StatementContext;
 
@@ -137,7 +138,7 @@ async fn plan_over(
     if let Some(database) = Arc::make_mut(&mut planning.catalog).databases.get_mut(&database.name) {
         Arc::make_mut(database).relations.insert(source.name.clone(), Arc::new(source.clone()));
     }
-    Box::pin(session.planner.plan_query(&build::query(select), Arc::new(planning).with_findings(), &[])).await
+    Box::pin(session.planner.plan_query(&build::query(select), Arc::new(planning), &[])).await
 }
 
 /// Returns the target and the definition that a stream needs for the types of `source`.
@@ -150,11 +151,12 @@ async fn derive_target(
     let mut definition = StreamDefinition::clone(&stream.definition);
     let shape = QueryShape::analyze(session, &without_child(&definition.query), database, source).await?;
     let planned = plan_over(session, shape.select.clone(), database, source).await?;
+    let totals = Totals::find(session, &shape.select, &planned).await;
     let mut target = Relation::clone(&stream.target);
     let columns = stream.target.columns.iter().chain(&stream.target.tags);
     for (column, at) in columns.zip(shape.columns.iter().chain(&shape.tags)) {
         let stored = column.data_type;
-        let new_type = choose_type(&planned, *at, &shape, source)?;
+        let new_type = choose_type(&planned, &totals, *at, &shape, source)?;
         if matches!(new_type, DataType::Array(_)) {
             let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
             let cast = format!("CAST({} AS {name})", syntax::parser::quote_if_needed(&column.name));
@@ -167,8 +169,7 @@ async fn derive_target(
     }
     check_stored_values(&*session.engine.plane, &stream.database, &stream.target, &target).await?;
     if definition.kind == StreamKind::View {
-        let totals = planned.context.take_findings().totals;
-        let words: Vec<_> = shape.columns.iter().map(|at| Total::encode(totals.get(at).copied())).collect();
+        let words: Vec<_> = shape.columns.iter().map(|at| Total::encode(totals.get_mark(*at))).collect();
         definition.query.annotate(Annotation::Totals, words.join(" "));
     }
     record_types(&mut definition.query, source);

@@ -11,6 +11,7 @@ use sqlparser::ast::{OrderByKind, SelectItem};
 
 use super::shape::QueryShape;
 use super::source::{BoundSource, TABLE_NAME_TAG, column_name, plan, refuse};
+use super::totals::Totals;
 use crate::commands::ddl::column_types::type_rules;
 use crate::commands::ddl::create_as::output_column_type;
 use crate::statement::StatementContext;
@@ -48,9 +49,10 @@ impl TargetSchema {
         let shown = choose_names(create, source, shape, &planned)?;
         let stored = choose_stored_names(&shown, shape);
         let mut values: Vec<String> = stored.iter().map(|name| quote_if_needed(name)).collect();
+        let totals = Totals::find(context, &shape.select, &planned).await;
         let mut table = Relation::new(name, RelationKind::Super);
         for at in shape.columns.iter().chain(&shape.tags) {
-            let data_type = match choose_type(&planned, *at, shape, &source.table)? {
+            let data_type = match choose_type(&planned, &totals, *at, shape, &source.table)? {
                 storable if storable.feature_level().is_none() => storable,
                 _ if create.kind == StreamKind::View && shape.columns[1..].contains(at) => {
                     let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
@@ -91,7 +93,7 @@ impl TargetSchema {
         });
         let order = describe_order(create, &source.planned).unwrap_or_default();
         let view = format!("SELECT {} FROM {}{order}", items.collect::<Vec<_>>().join(", "), quote_if_needed(name));
-        let totals = planned.context.take_findings().totals.into_iter().map(|(at, total)| (stored[at].clone(), total));
+        let totals = stored.into_iter().enumerate().filter_map(|(at, name)| Some((name, totals.get_mark(at)?)));
         Ok(Self { view, totals: totals.collect(), table })
     }
 
@@ -206,6 +208,7 @@ fn declare_tags(context: &StatementContext, create: &CreateStream, tags: &mut [C
 
 pub(super) fn choose_type(
     planned: &PlannedQuery,
+    totals: &Totals,
     at: usize,
     shape: &QueryShape,
     source: &Relation,
@@ -215,7 +218,7 @@ pub(super) fn choose_type(
         .and_then(|name| source.column(&name).or(source.tag(&name)))
         .map(|column| column.data_type);
     // Texts get no length, so that the source's can be raised.
-    if let Some(data_type) = copied.filter(|data_type| !data_type.is_text()) {
+    if let Some(data_type) = totals.get_type(at).or(copied.filter(|data_type| !data_type.is_text())) {
         return Ok(data_type);
     }
     let output = &planned.columns[at];

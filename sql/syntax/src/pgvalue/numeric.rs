@@ -170,7 +170,8 @@ impl NumericShape {
     }
 
     /// Returns the minimum number of fractional digits that every value displays.
-    fn min_display_scale(self) -> u8 {
+    #[must_use]
+    pub fn min_display_scale(self) -> u8 {
         match self.display {
             DisplayScale::Fixed => self.scale,
             DisplayScale::Variable(least) | DisplayScale::Quotient(least) => least,

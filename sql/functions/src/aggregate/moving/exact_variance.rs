@@ -1,4 +1,4 @@
-//! The variances of bigints and numerics. Only the result is rounded, because a double would lose the last digits of
+//! The variances of integers and numerics. Only the result is rounded, because a double would lose the last digits of
 //! large values, and those are all that their variance consists of.
 
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use num_bigint::BigInt;
 
 use super::VarianceFormula;
 use crate::aggregate::passes_filter;
-use crate::pg::numeric::{to_big_integer, to_unscaled};
-use syntax::pgvalue::numeric::NumericShape;
+use crate::pg::numeric::{divide_big_integers, from_big_integer, from_unscaled, overflow, to_big_integer, to_unscaled};
+use syntax::pgvalue::numeric::{NumericShape, division_scale};
 
 /// The decimals that a variance gets beyond those of a square. It then has more digits than a double.
 const EXTRA_DIGITS: u32 = 40;
@@ -38,7 +38,11 @@ struct WideSum {
 
 impl WideSum {
     fn add_product(&mut self, left: i256, right: i256) {
-        let product = left.to_i128().zip(right.to_i128()).and_then(|(left, right)| left.checked_mul(right));
+        let multiply = |(left, right): (i128, i128)| match (i64::try_from(left), i64::try_from(right)) {
+            (Ok(left), Ok(right)) => Some(i128::from(left) * i128::from(right)),
+            _ => left.checked_mul(right),
+        };
+        let product = left.to_i128().zip(right.to_i128()).and_then(multiply);
         match product.and_then(|product| self.small.checked_add(product)) {
             Some(sum) => self.small = sum,
             None => self.large += to_big_integer(left) * to_big_integer(right) + std::mem::take(&mut self.small),
@@ -71,25 +75,64 @@ impl Moments {
 #[derive(Debug)]
 pub(super) struct ExactVariances {
     formula: VarianceFormula,
-    scale: u32,
+    input: NumericShape,
+    /// A double or a numeric.
+    result: DataType,
     groups: Vec<Moments>,
 }
 
 impl ExactVariances {
-    pub(super) fn new(formula: VarianceFormula, input: &DataType, groups: usize) -> Self {
-        let scale = NumericShape::from_arrow(input).map_or(0, |shape| shape.scale.into());
-        Self { formula, scale, groups: vec![Moments::default(); groups] }
+    pub(super) fn new(formula: VarianceFormula, input: &DataType, result: DataType, groups: usize) -> Self {
+        let input = NumericShape::from_arrow(input).unwrap_or(NumericShape::VARIABLE);
+        Self { formula, input, result, groups: vec![Moments::default(); groups] }
     }
 
-    /// Computes `(n * squares - sum²) / (n * (n - 1))` for a sample, or its root.
-    fn compute_result(&self, Moments { count, sum, squares }: &Moments) -> Option<f64> {
-        let divisor = count.checked_sub(self.formula.sample.into()).filter(|divisor| *divisor > 0)?;
-        let spread = squares.total() * count - sum.total().pow(2);
-        let scaled = spread * BigInt::from(10).pow(2 * EXTRA_DIGITS) / (u128::from(*count) * u128::from(divisor));
-        let decimals = self.scale + EXTRA_DIGITS;
+    fn compute_results(&self, groups: &[Moments]) -> Result<ArrayRef> {
+        let fractions = groups.iter().map(|group| self.compute_fraction(group));
+        let Some(shape) = NumericShape::from_arrow(&self.result) else {
+            return Ok(Arc::new(fractions.map(|fraction| self.to_double(fraction?)).collect::<Float64Array>()));
+        };
+        let to_numeric =
+            |fraction| from_big_integer(&self.to_digits(fraction, shape.scale.into())).ok_or_else(overflow);
+        let values = fractions.map(|fraction| fraction.map(to_numeric).transpose());
+        from_unscaled(values.collect::<Result<_>>()?, &self.result)
+    }
+
+    /// Returns the two terms of the variance, which for a sample is `(n * squares - sum²) / (n * (n - 1))`.
+    fn compute_fraction(&self, Moments { count, sum, squares }: &Moments) -> Option<(BigInt, BigInt)> {
+        let freedom = count.checked_sub(self.formula.sample.into()).filter(|freedom| *freedom > 0)?;
+        Some((squares.total() * count - sum.total().pow(2), BigInt::from(*count) * freedom))
+    }
+
+    fn to_double(&self, (spread, divisor): (BigInt, BigInt)) -> Option<f64> {
+        let scaled = spread * power_of_ten(2 * EXTRA_DIGITS) / divisor;
+        let decimals = u32::from(self.input.scale) + EXTRA_DIGITS;
         let (digits, decimals) = if self.formula.root { (scaled.sqrt(), decimals) } else { (scaled, 2 * decimals) };
         format!("{digits}e-{decimals}").parse().ok()
     }
+
+    /// Rounds the variance, and then its root, to the decimals of PostgreSQL's division. Returns the digits at `scale`.
+    fn to_digits(&self, (mut spread, divisor): (BigInt, BigInt), scale: u32) -> BigInt {
+        // The zeros with which a type pads its values are no decimals of theirs.
+        let mut spread_scale = 2 * self.input.scale;
+        while spread_scale > 2 * self.input.min_display_scale() && &spread % 10_u8 == BigInt::ZERO {
+            (spread, spread_scale) = (spread / 10_u8, spread_scale - 1);
+        }
+        let to_operand = |value, scale| Some((from_big_integer(value)?, NumericShape::fixed(0, scale)));
+        let operands = to_operand(&spread, spread_scale).zip(to_operand(&divisor, 0));
+        let shown = operands.map_or(spread_scale.into(), |(spread, divisor)| division_scale(spread, divisor) as u32);
+
+        let mut digits = divide_big_integers(spread * power_of_ten(shown - u32::from(spread_scale)), &divisor);
+        if self.formula.root {
+            // One more decimal decides how the root is rounded.
+            digits = ((digits * power_of_ten(shown + 2)).sqrt() + 5_u8) / 10_u8;
+        }
+        divide_big_integers(digits * power_of_ten(scale), &power_of_ten(shown))
+    }
+}
+
+fn power_of_ten(exponent: u32) -> BigInt {
+    BigInt::from(10).pow(exponent)
 }
 
 fn encode_states(groups: &[Moments]) -> Vec<ArrayRef> {
@@ -131,7 +174,7 @@ impl GroupsAccumulator for ExactVariances {
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
         let groups = emit.take_needed(&mut self.groups);
-        Ok(Arc::new(groups.iter().map(|group| self.compute_result(group)).collect::<Float64Array>()))
+        self.compute_results(&groups)
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -140,7 +183,7 @@ impl GroupsAccumulator for ExactVariances {
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
         let rows = values[0].len();
-        let mut singles = Self::new(self.formula, values[0].data_type(), rows);
+        let mut singles = Self::new(self.formula, values[0].data_type(), self.result.clone(), rows);
         GroupsAccumulator::update_batch(&mut singles, values, &Vec::from_iter(0..rows), filter, rows)?;
         Ok(encode_states(&singles.groups))
     }
@@ -171,7 +214,7 @@ impl Accumulator for ExactVariances {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(self.compute_result(&self.groups[0]).into())
+        ScalarValue::try_from_array(&self.compute_results(&self.groups)?, 0)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

@@ -26,20 +26,26 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Grou
 
 use crate::floats;
 use exact_variance::{ExactVariances, needs_exact_sums};
+use syntax::pgvalue::numeric::NumericShape;
 
 /// Returns DataFusion's statistical and bitwise aggregates, wrapped to use this module's sliding frames.
 pub(super) fn all() -> Vec<AggregateUDF> {
-    let variance_function = |stock: Arc<AggregateUDF>, sample, root| {
+    list_variances(false).into_iter().chain(regression::all()).chain(bits::all()).collect()
+}
+
+/// Returns the standard deviations and the variances.
+pub(super) fn list_variances(returns_numeric: bool) -> [AggregateUDF; 4] {
+    let define = |builtin: Arc<AggregateUDF>, sample, root| {
         let signature = Signature::user_defined(Volatility::Immutable);
-        AggregateUDF::from(VarianceFunction { builtin: stock, signature, formula: VarianceFormula { sample, root } })
+        let formula = VarianceFormula { sample, root };
+        AggregateUDF::from(VarianceFunction { builtin, signature, formula, returns_numeric })
     };
-    let deviations = [
-        variance_function(stddev_udaf(), true, true),
-        variance_function(stddev_pop_udaf(), false, true),
-        variance_function(var_samp_udaf(), true, false),
-        variance_function(var_pop_udaf(), false, false),
-    ];
-    deviations.into_iter().chain(regression::all()).chain(bits::all()).collect()
+    [
+        define(stddev_udaf(), true, true),
+        define(stddev_pop_udaf(), false, true),
+        define(var_samp_udaf(), true, false),
+        define(var_pop_udaf(), false, false),
+    ]
 }
 
 /// Returns an accumulator for the sum of doubles over a sliding frame, or for their average if `average` is set.
@@ -283,6 +289,14 @@ struct VarianceFunction {
     builtin: Arc<AggregateUDF>,
     signature: Signature,
     formula: VarianceFormula,
+    /// Whether the result for integers and numerics is a numeric.
+    returns_numeric: bool,
+}
+
+impl VarianceFunction {
+    fn new_exact_accumulator(&self, input: &DataType, groups: usize) -> Result<ExactVariances> {
+        Ok(ExactVariances::new(self.formula, input, self.return_type(std::slice::from_ref(input))?, groups))
+    }
 }
 
 impl AggregateUDFImpl for VarianceFunction {
@@ -301,13 +315,17 @@ impl AggregateUDFImpl for VarianceFunction {
     fn coerce_types(&self, args: &[DataType]) -> Result<Vec<DataType>> {
         match args {
             [exact] if needs_exact_sums(exact) => Ok(args.to_vec()),
+            [small] if small.is_integer() && self.returns_numeric => Ok(vec![DataType::Int64]),
             [number] if number.is_numeric() || number.is_null() => Ok(vec![DataType::Float64]),
             _ => plan_err!("{} takes one number", self.name()),
         }
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        self.builtin.inner().return_type(args)
+        Ok(match NumericShape::from_arrow(&args[0]).filter(|_| self.returns_numeric) {
+            Some(input) => input.product(input).quotient(NumericShape::fixed(1, 0)).arrow(),
+            None => DataType::Float64,
+        })
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -320,7 +338,7 @@ impl AggregateUDFImpl for VarianceFunction {
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match args.expr_fields[0].data_type() {
             _ if args.is_distinct => self.builtin.inner().accumulator(args),
-            exact if needs_exact_sums(exact) => Ok(Box::new(ExactVariances::new(self.formula, exact, 1))),
+            exact if needs_exact_sums(exact) => Ok(Box::new(self.new_exact_accumulator(exact, 1)?)),
             _ => Ok(Box::new(super::SingleGroup(variance::Variances::new(self.formula)))),
         }
     }
@@ -344,7 +362,7 @@ impl AggregateUDFImpl for VarianceFunction {
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         match args.expr_fields[0].data_type() {
-            exact if needs_exact_sums(exact) => Ok(Box::new(ExactVariances::new(self.formula, exact, 0))),
+            exact if needs_exact_sums(exact) => Ok(Box::new(self.new_exact_accumulator(exact, 0)?)),
             _ => Ok(Box::new(variance::Variances::new(self.formula))),
         }
     }

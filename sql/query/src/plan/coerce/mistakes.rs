@@ -9,7 +9,9 @@ use datafusion::logical_expr::{Expr, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::{Precision, error};
 use sql_context::error::{from_datafusion, to_datafusion};
+use sql_functions::pg::conversion;
 use syntax::literal::is_in_1970;
+use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
 
 use super::lists::varies_by_row;
@@ -70,6 +72,17 @@ pub(super) fn check_filter(coercer: &Coercer<'_>, condition: Option<&Expr>) -> R
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a whole numeric where an integer is needed. In stored SQL it is cast, because it may be a sum of bigints,
+/// which was a bigint before 2.0.
+pub(super) fn accept_whole_numeric(coercer: &Coercer<'_>, number: Expr) -> Result<Expr> {
+    if !matches!(coercer.arrow_type(&number), Some(DataType::Decimal128(_, 0) | DataType::Decimal256(_, 0))) {
+        return Ok(number);
+    }
+    let error = error!(UndefinedFunction, "an integer is needed here, not a numeric");
+    coercer.context.refuse_mistake(error.with_hint("Add a cast, as in sum(n)::bigint.")).map_err(to_datafusion)?;
+    Ok(conversion(number, PgType::INT8, DataType::Int64))
 }
 
 fn refuse_operands(coercer: &Coercer<'_>, operands: [&Expr; 2], mismatch: Mismatch<'_>, hint: String) -> Result<()> {

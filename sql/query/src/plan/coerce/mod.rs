@@ -11,7 +11,7 @@
 //! - Timestamps with nanoseconds can be combined with [`distant_times`], which they cannot hold.
 //! - JSON values keep their type: [`labels`], [`json`].
 //! - Values whose equality or order differs from Arrow's are compared by [`keys`].
-//! - Sums and averages of integers divide and round as numerics: [`totals`].
+//! - Sums, averages and variances of exact numbers are numerics, except for sums of small integers.
 //! - CHAR(n) values are equal with and without their [`padding`]: [`chars`].
 //! - Arrays and records compare by the values of their [`elements`], and [`records`] by position.
 //! - Integer literals are `int4` if they fit, as in PostgreSQL, rather than `int8`.
@@ -54,7 +54,6 @@ mod sets;
 mod string_types;
 mod ticks;
 pub(super) mod times;
-pub(super) mod totals;
 mod unify;
 
 use std::sync::Arc;
@@ -67,8 +66,8 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction, WindowFunction
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::utils::merge_schema;
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
-use sql_functions::aggregate::irreversible;
+use datafusion::logical_expr::{AggregateUDF, Cast, Expr, ExprSchemable, LogicalPlan, Operator, Subquery};
+use sql_functions::aggregate::{self, irreversible};
 use sql_functions::pg::INTEGER_ARGUMENT;
 use sqlparser::ast::BinaryOperator;
 
@@ -124,7 +123,10 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     let mut coerce_expr = |expr: Expr| {
         let name = names.save(&expr);
         mistakes::check_text_casts(&rewriter, &expr);
+        let is_sum = as_aggregate_call(&expr).is_some_and(|(name, _)| name == "sum");
         let expr = if is_limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
+        // The type of a sum tells an int from a bigint.
+        let expr = if is_sum { expr.transform_data(|sum| sum.map_children(narrow_integers))? } else { expr };
         let expr = if is_projection { expr.transform_data(narrow_integers)? } else { expr };
         let expr = expr.transform_data(|expr| rewriter.rewrite(expr))?;
         let expr = if is_filter {
@@ -266,6 +268,14 @@ fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
     })
 }
 
+/// Returns the variant of an aggregate whose result is a numeric, if it is one in PostgreSQL for these arguments.
+fn find_numeric_variant(coercer: &Coercer<'_>, name: &str, args: &[Expr]) -> Option<Arc<AggregateUDF>> {
+    let variant = aggregate::find_numeric_variant(name).filter(|_| coercer.context.has_numeric_totals())?;
+    let input = coercer.expr_type(args.first()?)?.arrow;
+    let is_exact = input.is_integer() || input.is_decimal();
+    if name == "sum" { matches!(input, DataType::Int64 | DataType::UInt64) } else { is_exact }.then_some(variant)
+}
+
 /// Limits the number of centroids of an approximate percentile, because DataFusion allocates them all at once.
 fn limit_centroids(name: &str, args: &mut [Expr]) {
     if let ("approx_percentile_cont", [_, _, centroids])
@@ -343,6 +353,8 @@ impl Coercer<'_> {
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
                         call.func = function;
+                    } else if let Some(function) = find_numeric_variant(self, &name, &call.params.args) {
+                        call.func = function;
                     }
                     Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
                 }
@@ -363,6 +375,7 @@ impl Coercer<'_> {
 
     fn check_integer_argument(&self, mut call: ScalarFunction) -> Result<Expr> {
         let Some(argument) = call.args.pop() else { return internal_err!("{INTEGER_ARGUMENT} has no argument") };
+        let argument = mistakes::accept_whole_numeric(self, argument)?;
         match self
             .expr_type(&argument)
             .filter(|argument_type| argument_type.arrow.is_floating() || argument_type.arrow.is_decimal())
@@ -419,6 +432,8 @@ impl Coercer<'_> {
         if let Some(function) = self.coerce_bytea_agg(call.fun.name(), &mut call.params.args, &mut [])? {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
+            call.fun = function.into();
+        } else if let Some(function) = find_numeric_variant(self, call.fun.name(), &call.params.args) {
             call.fun = function.into();
         }
         if call.params.distinct

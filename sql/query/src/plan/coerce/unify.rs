@@ -19,6 +19,7 @@ use super::distant_times::{
     needs_micros, parse_with_nanos,
 };
 use super::nanos_origin::holds_nanos;
+use super::mistakes::accept_whole_numeric;
 use super::operators::{call, undefined_operator};
 use super::records::rename_fields;
 use super::{Coercer, as_integer_literal, cast_to, narrow_literal};
@@ -384,8 +385,8 @@ impl Coercer<'_> {
             "to_hex" | "pg_series" => return rebuild(args.into_iter().map(narrow_literal).collect()),
             name => {
                 self.check_text_arguments(name, &args)?;
-                let args = self.decimals_to_doubles(name, self.coerce_time_arguments(name, args)?);
-                return rebuild(widen_small_integers(self, name, args));
+                let args = coerce_integer_arguments(self, name, self.coerce_time_arguments(name, args)?)?;
+                return rebuild(self.decimals_to_doubles(name, args));
             }
         };
         rebuild(self.unify_exprs(construct, args)?)
@@ -475,15 +476,16 @@ impl Coercer<'_> {
     }
 }
 
-/// Casts the smallints and unsigned integers that stand for an integer parameter, which some of DataFusion's
-/// functions would refuse.
-fn widen_small_integers(coercer: &Coercer<'_>, name: &str, mut args: Vec<Expr>) -> Vec<Expr> {
-    let Some(signature) = Signature::find(name, args.len()) else { return args };
+/// Casts the arguments that stand for an integer parameter. Some of DataFusion's functions would refuse smallints and
+/// unsigned integers.
+fn coerce_integer_arguments(coercer: &Coercer<'_>, name: &str, mut args: Vec<Expr>) -> Result<Vec<Expr>> {
+    let Some(signature) = Signature::find(name, args.len()) else { return Ok(args) };
     let is_small = |given: DataType| given.is_integer() && !matches!(given, DataType::Int32 | DataType::Int64);
-    for (parameter, arg) in signature.bind(&mut args) {
-        if parameter == Parameter::Fixed(PgType::INT4) && coercer.arrow_type(arg).is_some_and(is_small) {
-            *arg = cast_to(std::mem::take(arg), DataType::Int64);
-        }
+    for (_, arg) in signature.bind(&mut args).filter(|(parameter, _)| *parameter == Parameter::Fixed(PgType::INT4)) {
+        *arg = match std::mem::take(arg) {
+            small if coercer.arrow_type(&small).is_some_and(is_small) => cast_to(small, DataType::Int64),
+            other => accept_whole_numeric(coercer, other)?,
+        };
     }
-    args
+    Ok(args)
 }

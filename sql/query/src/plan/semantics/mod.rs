@@ -13,3 +13,4 @@ pub(crate) mod pinned_zone;
 pub(super) mod range_frames;
 pub(crate) mod sequence_calls;
 pub(crate) mod shared_operands;
+pub(super) mod stored_totals;

@@ -23,3 +23,4 @@ pub(crate) mod offsets;
 pub(crate) mod per_row;
 pub(crate) mod pinned_filters;
 pub(crate) mod top_k;
+pub(super) mod wider_sums;

@@ -372,7 +372,10 @@ impl Coercer<'_> {
 
     fn typed_arithmetic(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
         let (left, left_type) = (self.to_signed(left.0, &left.1), left.1);
-        let (right, right_type) = (self.to_signed(right.0, &right.1), right.1);
+        let (mut right, right_type) = (self.to_signed(right.0, &right.1), right.1);
+        if matches!(left_type.arrow, DataType::Date32 | DataType::Timestamp(..)) {
+            right = super::mistakes::accept_whole_numeric(self, right)?;
+        }
         let (Some(left_arrow), Some(right_arrow)) = (self.arrow_type(&left), self.arrow_type(&right)) else {
             return Ok(binary(left, op, right));
         };

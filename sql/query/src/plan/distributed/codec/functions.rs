@@ -14,7 +14,6 @@ use datafusion::logical_expr::{AggregateUDF, ScalarUDF, WindowUDF};
 use crate::exec::checkpoints::windows::{check_aggregate, check_window_function};
 use crate::exec::distinct::sets;
 use crate::exec::encoding::{coding_error, refuse};
-use crate::plan::coerce::totals::exact_numeric_functions;
 use crate::plan::workarounds::per_row::per_row_function;
 use sql_functions::portable::internal_functions;
 
@@ -28,14 +27,14 @@ pub(in crate::plan::distributed) struct FunctionTable {
 impl FunctionTable {
     /// Lists the functions that are registered in `state`, and those that plans can contain besides.
     pub(in crate::plan::distributed) fn new(state: &SessionState) -> Self {
-        let planned = [per_row_function()].into_iter().chain(exact_numeric_functions()).map(Arc::new);
         let scalars = list_registered(state.scalar_functions())
             .chain(SessionStateDefaults::default_scalar_functions())
             .chain(internal_functions())
-            .chain(planned);
+            .chain([Arc::new(per_row_function())]);
         let aggregates = list_registered(state.aggregate_functions())
             .chain(SessionStateDefaults::default_aggregate_functions())
             .chain([sql_functions::aggregate::bytea_agg::function(), sets::function()])
+            .chain(sql_functions::aggregate::NUMERIC_VARIANTS.iter().cloned())
             .chain(
                 ["array_agg", "string_agg"]
                     .into_iter()
