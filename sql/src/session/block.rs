@@ -12,7 +12,7 @@ use super::Session;
 use super::block_variables::Variables;
 use super::summary::summarize;
 use crate::commands::dml::prepared_insert::flush_pending_rows;
-use crate::statement::literal_rows::{LiteralRows};
+use crate::statement::literal_rows::LiteralRows;
 use crate::values::{Notice, Outcome, Rows};
 
 /// A name that no client can write.

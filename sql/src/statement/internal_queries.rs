@@ -58,7 +58,7 @@ impl StatementContext {
 
     /// Runs an internal query and streams its rows.
     pub(crate) async fn stream_internal(&self, select: ast::Select, parameters: Vec<ScalarValue>) -> Result<RowStream> {
-        self.stream_in_context(select, parameters, without_warnings(self.plan_context())).await
+        self.stream_in_context(select, parameters, allow_mistakes(self.plan_context())).await
     }
 
     /// Runs an internal query in the given planning context and streams its rows.
@@ -75,10 +75,8 @@ impl StatementContext {
 }
 
 /// Returns the context for a query that the user did not write. Its times are numbers, which is no mistake.
-pub(crate) fn without_warnings(mut planning: Arc<PlanContext>) -> Arc<PlanContext> {
-    let context = Arc::make_mut(&mut planning);
-    context.warnings = None;
-    context.refuses_mistakes = false;
+pub(crate) fn allow_mistakes(mut planning: Arc<PlanContext>) -> Arc<PlanContext> {
+    Arc::make_mut(&mut planning).refuses_mistakes = false;
     planning
 }
 

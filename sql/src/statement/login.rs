@@ -106,7 +106,6 @@ impl StatementContext {
             objects: Arc::default(),
             notices: notices.collect(),
             notices_at_skip: None,
-            warnings: Default::default(),
             now_us: None,
             statement_us: None,
             has_warned_of_rounding: false,

@@ -85,8 +85,6 @@ pub struct StatementContext {
     /// The rows of `pg_cursors` and `pg_prepared_statements`.
     pub(crate) objects: Arc<sql_context::catalogs::session_objects::SessionObjects>,
     pub(crate) notices: Vec<Notice>,
-    /// The warnings that join `notices` when those are taken.
-    pub(crate) warnings: sql_query::tables::context::Warnings,
     /// The length of `notices` just after the last report that a command was skipped.
     pub(crate) notices_at_skip: Option<usize>,
     pub(crate) has_warned_of_rounding: bool,
@@ -181,9 +179,6 @@ impl StatementContext {
 
     /// Removes and returns the pending notices that `client_min_messages` allows.
     pub fn take_notices(&mut self) -> Vec<Notice> {
-        for message in self.warnings.take() {
-            self.warn("01000", &message);
-        }
         if self.notices.is_empty() {
             return Vec::new();
         }

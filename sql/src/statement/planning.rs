@@ -64,7 +64,6 @@ impl StatementContext {
         context.tdengine_results = settings.tdengine_results();
         context.origin = self.origin;
         context.refuses_mistakes = self.origin == sql_query::tables::SqlOrigin::Client;
-        context.warnings = Some(self.warnings.clone());
         context.expects_ticks = settings.is_tdengine_dialect();
         context.pushdown = settings.pushdown();
         context.deadline = settings.statement_timeout().map(|timeout| Instant::now() + timeout);

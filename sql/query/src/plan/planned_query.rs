@@ -58,8 +58,7 @@ impl PlannedQuery {
     /// Returns whether the plan is cacheable, or would be if it did not contain the current time.
     pub fn is_cacheable_except_for_time(&self) -> bool {
         let known = Arc::ptr_eq(&self.catalogs.catalog, &self.context.catalog) && self.unbound_frames.is_none();
-        let has_warned = self.context.has_warned.load(std::sync::atomic::Ordering::Relaxed);
-        known && !has_warned && all_tables(&self.plan, |_| true)
+        known && all_tables(&self.plan, |_| true)
     }
 
     /// Returns whether a statement in `context` would be planned in the same way.

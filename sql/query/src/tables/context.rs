@@ -1,7 +1,7 @@
 //! All inputs of planning other than the statement itself. They are collected in one value, so that planning is a pure
 //! function.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -128,27 +128,6 @@ pub struct Findings {
     pub reads_zone: bool,
 }
 
-/// The warnings of code that cannot change the session, such as the planner. A repeated one is kept once.
-#[derive(Clone, Debug, Default)]
-pub struct Warnings(Arc<Mutex<BTreeSet<String>>>);
-
-impl Warnings {
-    /// Adds a warning, unless there are many already. Nobody takes those of a background job.
-    pub fn add(&self, message: String) {
-        const WARNINGS_MAX: usize = 16;
-        let mut messages = self.0.lock();
-        if messages.len() < WARNINGS_MAX {
-            messages.insert(message);
-        }
-    }
-
-    /// Removes and returns the warnings.
-    #[must_use]
-    pub fn take(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.0.lock())
-    }
-}
-
 /// The session state on which planning depends.
 #[derive(Clone, Debug)]
 pub struct PlanContext {
@@ -181,8 +160,6 @@ pub struct PlanContext {
     pub(crate) embeds_now: Arc<AtomicBool>,
     /// Present if the caller has asked for them.
     pub(crate) findings: Option<Arc<Mutex<Findings>>>,
-    /// Receives the warnings about likely mistakes.
-    pub warnings: Option<Warnings>,
     /// Whether the mistakes that PostgreSQL refuses are errors. Earlier releases have run them, so stored SQL may have
     /// them.
     pub refuses_mistakes: bool,
@@ -192,8 +169,6 @@ pub struct PlanContext {
     pub(crate) opaque_views: Option<Arc<HashMap<Suid, datafusion::arrow::datatypes::SchemaRef>>>,
     /// Whether a number that stands for ticks is never a mistake, as in TDengine's dialects.
     pub expects_ticks: bool,
-    /// Whether planning has warned. Such a plan is not reused, so that every run warns.
-    pub(crate) has_warned: Arc<AtomicBool>,
     /// The name of the user who runs the statement.
     pub user: String,
     /// How the privileges on the tables are checked.
@@ -258,12 +233,10 @@ impl PlanContext {
             now_us,
             embeds_now: Arc::default(),
             findings: None,
-            warnings: None,
             refuses_mistakes: false,
             has_refused: Arc::default(),
             opaque_views: None,
             expects_ticks: false,
-            has_warned: Arc::default(),
             user: "root".into(),
             read_access: ReadAccess::Checked,
             backend: 0,
@@ -352,7 +325,6 @@ impl PlanContext {
             overlay: HashMap::new(),
             text: Arc::from(""),
             embeds_now: Arc::default(),
-            warnings: None,
             ..self.clone()
         }
     }
@@ -376,14 +348,6 @@ impl PlanContext {
     #[must_use]
     pub fn has_refused_mistake(&self) -> bool {
         self.has_refused.load(Ordering::Relaxed)
-    }
-
-    /// Warns about SQL whose meaning is probably not the intended one.
-    pub(crate) fn warn_of_mistake(&self, message: String) {
-        if let Some(warnings) = &self.warnings {
-            self.has_warned.store(true, Ordering::Relaxed);
-            warnings.add(message);
-        }
     }
 
     /// Adds a string that is read as a date or time to the findings.
@@ -513,12 +477,10 @@ impl PlanContext {
             target_precision,
             embeds_now: _,
             findings: _,
-            warnings: _,
             refuses_mistakes,
             has_refused: _,
             opaque_views: _,
             expects_ticks,
-            has_warned: _,
             user,
             read_access,
             backend: _,

@@ -154,7 +154,7 @@ async fn add_series_rows(
     }
 
     // The new rows enter the query as an overlay, like the uncommitted writes of a transaction.
-    let mut planning = crate::statement::internal_queries::without_warnings(context.plan_context());
+    let mut planning = crate::statement::internal_queries::allow_mistakes(context.plan_context());
     let overlay = Arc::make_mut(&mut planning).overlay.entry(relation.suid).or_default();
     overlay.extend(write.changes.into_iter().map(Arc::new));
     let select = covering_query(&table.database, relation, batches);

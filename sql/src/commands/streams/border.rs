@@ -28,7 +28,7 @@ impl TargetReader<'_> {
         let from = from_table(&self.database.name, &self.target.name, "target");
         let select = ast::Select { projection: numbered_items(outputs), from, selection, ..build::empty_select() };
         let planning = self.context.plan_context().with_read_access(ReadAccess::Unchecked);
-        let planning = crate::statement::internal_queries::without_warnings(planning);
+        let planning = crate::statement::internal_queries::allow_mistakes(planning);
         Box::pin(self.context.stream_in_context(select, Vec::new(), planning)).await
     }
 

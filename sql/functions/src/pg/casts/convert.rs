@@ -20,6 +20,7 @@ use model::error;
 use crate::pg::numeric::to_unscaled;
 use crate::pg::scalar::Call;
 use crate::pg::time::datetime_ops::to_intervals;
+use crate::pg::time::infinity;
 use crate::pg::time::nanos::round_to_micros;
 use crate::{floats, invoke_on_arrays};
 use sql_context::catalogs::relations;
@@ -148,9 +149,7 @@ impl Conversion {
                 Ok(cast(&cast(&nanos, &DataType::Time64(TimeUnit::Nanosecond))?, &self.arrow)?)
             }
             (DataType::Duration(_), DataType::Interval(_)) => Ok(Arc::new(to_intervals(array)?)),
-            (DataType::Date32 | DataType::Timestamp(..), _) => {
-                crate::pg::time::infinity::cast_in_zone(array, &self.arrow, call.zone()?)
-            }
+            (DataType::Date32 | DataType::Timestamp(..), _) => infinity::cast_in_zone(array, &self.arrow, call.zone()?),
             _ => internal_err!("no conversion from {from} to {}", self.to.name),
         }
     }
@@ -172,6 +171,9 @@ impl Conversion {
                         "casting non-constant text to a multidimensional array is not supported"
                     );
                     return Err(to_datafusion(error));
+                }
+                if let DataType::Timestamp(TimeUnit::Nanosecond, _) = self.arrow {
+                    return ScalarValue::try_from_array(&infinity::cast(&value.to_array()?, &self.arrow)?, 0);
                 }
                 value.cast_to(&self.arrow)
             }

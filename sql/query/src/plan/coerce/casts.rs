@@ -9,8 +9,8 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr, case, lit};
 use model::error;
 
-use super::distant_times::{find_origin, has_nanos, is_in_nanos};
-use super::nanos_origin::{Origin, cast_keeping_nanos, keeps_nanos};
+use super::distant_times::{has_nanos, is_distant, is_in_nanos};
+use super::lists::varies_by_row;
 use super::operators::call;
 use super::string_types::find_named_type;
 use super::times::INFINITY_NANOS;
@@ -21,10 +21,11 @@ use sql_context::error::to_datafusion;
 use sql_functions::floats::{nearest_literal, rounds_twice};
 use sql_functions::pg::casts::type_label::{TypeLabel, attach_label, is_label};
 use sql_functions::pg::numeric::parse_literal;
-use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, round_to_micros};
+use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, ROUND_TO_MICROS, round_to_micros};
 use sql_functions::pg::time::ranges::find_range_constructor;
 use sql_functions::pg::{
-    as_timestamp, conversion, inet, iso8601_function, text_function, to_nanosecond_timestamp, with_element_type,
+    as_timestamp, conversion, inet, is_conversion, iso8601_function, text_function, to_nanosecond_timestamp,
+    with_element_type,
 };
 use sql_functions::window::to_ticks;
 use syntax::pgtype::PgType;
@@ -68,7 +69,7 @@ impl Coercer<'_> {
     /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
     pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
         let to = ExprType::from_field(&cast.field);
-        let Some(from) = self.expr_type(&cast.expr).filter(|_| !keeps_nanos(&cast)) else {
+        let Some(from) = self.expr_type(&cast.expr) else {
             return Ok(Expr::Cast(cast));
         };
 
@@ -116,7 +117,7 @@ impl Coercer<'_> {
             let tick_type = self.tick_type(&cast.expr, from.arrow);
             return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
         }
-        if to.arrow.is_integer() && find_origin(self, &cast.expr).is_some_and(|origin| origin != Origin::Native) {
+        if to.arrow.is_integer() && has_nanos(&from.arrow) && (is_cast(&cast.expr) || !varies_by_row(&cast.expr)) {
             // The number has the unit of the type that was named, whichever digits the time has.
             return Ok(cast_to(call(&FLOOR_TO_MICROS, vec![*cast.expr]), to.arrow));
         }
@@ -137,7 +138,7 @@ impl Coercer<'_> {
             || converts_interval
             || rounds_twice(&from.arrow, &to.arrow)
         {
-            return Ok(conversion(*cast.expr, to.pg, to.arrow));
+            return Ok(convert_keeping_nanos(self, *cast.expr, to.pg, to.arrow));
         }
         Ok(self.cast_temporal(Cast { expr: cast.expr, field: cast.field }))
     }
@@ -419,29 +420,56 @@ fn parameter_field(id: &str, to: &ExprType) -> Field {
     Field::new(id, arrow, true)
 }
 
-/// Returns the type to which `time` is cast in place of `target`, if it has nanoseconds and its database keeps them.
-fn find_type_with_nanos(coercer: &Coercer<'_>, time: &Expr, target: &DataType) -> Option<DataType> {
+/// Returns the type to which `value` is cast in place of `target`, if it can have nanoseconds that its database keeps.
+fn find_type_with_nanos(coercer: &Coercer<'_>, value: &Expr, target: &DataType) -> Option<DataType> {
     let DataType::Timestamp(TimeUnit::Microsecond, zone) = target else { return None };
+    let is_nano = coercer.context.precision() == model::Precision::Nano;
     let stores_nanos = |column| coercer.schema.data_type(column).is_ok_and(has_nanos);
-    let keeps_nanos = has_nanos(&coercer.arrow_type(time)?)
-        && (coercer.context.precision() == model::Precision::Nano || time.column_refs().into_iter().any(stores_nanos));
+    let keeps_nanos = match coercer.arrow_type(value)? {
+        text if text.is_string() => is_nano && !is_distant(value, coercer.context),
+        time => has_nanos(&time) && (is_nano || value.column_refs().into_iter().any(stores_nanos)),
+    };
     keeps_nanos.then(|| DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
 }
 
-/// Coerces a cast that has already become a call. Its parameter may since have been bound to a time with nanoseconds.
+fn convert_keeping_nanos(coercer: &Coercer<'_>, value: Expr, pg: PgType, target: DataType) -> Expr {
+    let target = find_type_with_nanos(coercer, &value, &target).unwrap_or(target);
+    conversion(value, pg, target)
+}
+
+/// Coerces a cast that has already become a call. Its parameter may since have been bound to a time with nanoseconds,
+/// or to the text of one that they cannot hold.
 pub(super) fn coerce_conversion(coercer: &Coercer<'_>, mut call: ScalarFunction) -> Expr {
-    let target = call.func.return_type(&[]).ok();
-    match target.and_then(|target| find_type_with_nanos(coercer, call.args.first()?, &target)) {
-        Some(exact_type) => cast_keeping_nanos(call.args.swap_remove(0), exact_type),
-        None => Expr::ScalarFunction(call),
+    let Ok(DataType::Timestamp(unit, zone)) = call.func.return_type(&[]) else { return Expr::ScalarFunction(call) };
+    let is_text = coercer.arrow_type(&call.args[0]).is_some_and(|given| given.is_string());
+    let target = DataType::Timestamp(if is_text { unit.min(TimeUnit::Microsecond) } else { unit }, zone);
+    convert_keeping_nanos(coercer, call.args.swap_remove(0), PgType::from_arrow(&target), target)
+}
+
+/// Rounds a time with nanoseconds to microseconds. A text is parsed in that unit, because it may be a distant time.
+pub(super) fn cast_to_micros(coercer: &Coercer<'_>, time: Expr) -> Expr {
+    match (coercer.arrow_type(&time), time) {
+        (Some(DataType::Timestamp(_, zone)), Expr::ScalarFunction(mut cast))
+            if is_conversion(&cast.func)
+                && coercer.arrow_type(&cast.args[0]).is_some_and(|given| given.is_string()) =>
+        {
+            let target = DataType::Timestamp(TimeUnit::Microsecond, zone);
+            conversion(cast.args.swap_remove(0), PgType::from_arrow(&target), target)
+        }
+        (_, time) => ROUND_TO_MICROS.call(vec![time]),
     }
+}
+
+fn is_cast(expr: &Expr) -> bool {
+    matches!(expr, Expr::Cast(_)) || matches!(expr, Expr::ScalarFunction(call) if is_conversion(&call.func))
 }
 
 /// Casts a date or timestamp to another date or time type, preserving `infinity` and nanoseconds.
 fn cast_time(coercer: &Coercer<'_>, time: Expr, target: DataType) -> Expr {
-    match find_type_with_nanos(coercer, &time, &target) {
-        Some(exact_type) => cast_keeping_nanos(time, exact_type),
-        None => cast_keeping_infinity(coercer, time, target),
+    match find_type_with_nanos(coercer, &time, &target).or_else(|| has_nanos(&target).then(|| target.clone())) {
+        // Between times with nanoseconds, a cast changes no value, and the optimizer can remove it.
+        Some(exact_type) if is_in_nanos(coercer, &time) => cast_to(time, exact_type),
+        _ => cast_keeping_infinity(coercer, time, target),
     }
 }
 

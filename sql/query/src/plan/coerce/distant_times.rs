@@ -1,8 +1,8 @@
 //! Combines timestamps with nanoseconds and *distant* times: those before 1677 or after 2262, which nanoseconds cannot
 //! hold. `'9999-12-31'` is a common stand-in for "no end".
 //!
-//! A result that must hold a distant constant has microseconds, and fails rather than lose digits. Only
-//! [a cast](super::nanos_origin) drops them, with a warning. [Comparisons](super::distant_comparisons) stay exact.
+//! A result that must hold a distant constant has microseconds, and fails rather than lose digits. Any other result has
+//! nanoseconds, and fails for a distant value. [Comparisons](super::distant_comparisons) stay exact.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::utils::base_type;
@@ -12,12 +12,10 @@ use datafusion::logical_expr::{Expr, ExprSchemable};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::Precision;
 use sql_functions::pg::is_conversion;
-use sql_functions::pg::time::nanos::{EXACT_MICROS, FLOOR_TO_MICROS};
+use sql_functions::pg::time::nanos::EXACT_MICROS;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{decode, parse_infinity};
 
-use super::lists::varies_by_row;
-use super::nanos_origin::{Origin, holds_nanos};
 use super::operators::call;
 use super::{Coercer, parse_instant};
 use crate::plan::types::ExprType;
@@ -37,9 +35,9 @@ pub(super) fn is_in_nanos(coercer: &Coercer<'_>, time: &Expr) -> bool {
     coercer.arrow_type(time).as_ref().is_some_and(has_nanos)
 }
 
-/// Returns the origin of the nanoseconds of a time or an array, or `None` if it has none.
-pub(super) fn find_origin(coercer: &Coercer<'_>, time: &Expr) -> Option<Origin> {
-    coercer.arrow_type(time).filter(holds_nanos).map(|_| coercer.origins.find(time, coercer.schema))
+/// Returns whether a type is a timestamp with nanoseconds, or an array of them.
+pub(super) fn holds_nanos(data_type: &DataType) -> bool {
+    has_nanos(data_type) || data_type.is_nested() && has_nanos(&base_type(data_type))
 }
 
 /// Returns whether a value of this type can hold a distant time, or lead to one.
@@ -50,24 +48,15 @@ pub(super) fn may_exceed_nanos(data_type: &DataType) -> bool {
 
 /// Returns whether the timestamps with nanoseconds among `operands` need microseconds to be combined with the others.
 pub(super) fn needs_micros(coercer: &Coercer<'_>, operands: &[Expr]) -> bool {
-    let Some(origin) = operands.iter().filter_map(|operand| find_origin(coercer, operand)).max() else { return false };
-    let may_be_distant =
-        |operand: &Expr| varies_by_row(operand) && coercer.arrow_type(operand).as_ref().is_some_and(may_exceed_nanos);
-    operands
-        .iter()
-        .any(|operand| is_distant(operand, coercer.context) || origin == Origin::Cast && may_be_distant(operand))
+    operands.iter().any(|operand| coercer.arrow_type(operand).as_ref().is_some_and(holds_nanos))
+        && operands.iter().any(|operand| is_distant(operand, coercer.context))
 }
 
-/// Converts the timestamps with nanoseconds among `operands` to microseconds if they [need them](needs_micros). Returns
-/// whether it has done so.
-pub(super) fn drop_nanos_beside_distant(coercer: &Coercer<'_>, operands: &mut [Expr]) -> bool {
-    if !needs_micros(coercer, operands) {
-        return false;
+/// Converts the timestamps with nanoseconds among `operands` to microseconds if they [need them](needs_micros).
+pub(super) fn drop_nanos_beside_distant(coercer: &Coercer<'_>, operands: &mut [Expr]) {
+    if needs_micros(coercer, operands) {
+        operands.iter_mut().for_each(|operand| *operand = drop_nanos(coercer, std::mem::take(operand)));
     }
-    for operand in operands {
-        *operand = drop_nanos(coercer, std::mem::take(operand));
-    }
-    true
 }
 
 /// Applies [`drop_nanos_beside_distant`] to the operands of `+` or `-`, each of which comes with its type.
@@ -89,27 +78,13 @@ pub(super) fn drop_nanos(coercer: &Coercer<'_>, time: Expr) -> Expr {
     if let Some(coarser) = find_widened(&time, coercer.schema) {
         return coarser.clone();
     }
-    match find_origin(coercer, &time) {
-        None => time,
-        Some(Origin::Constant | Origin::Native) => call(&EXACT_MICROS, vec![time]),
-        Some(Origin::Cast) => {
-            coercer.context.warn_of_mistake(
-                "a cast drops the nanoseconds of a time, because the result can be before 1677 or after 2262; \
-                 to keep them, remove the cast, and write 'infinity' or '-infinity' for an open end"
-                    .to_owned(),
-            );
-            // Rounding up could move a row's time into the next day.
-            call(&FLOOR_TO_MICROS, vec![time])
-        }
-    }
+    if coercer.arrow_type(&time).as_ref().is_some_and(holds_nanos) { call(&EXACT_MICROS, vec![time]) } else { time }
 }
 
 /// Returns the time that [`drop_nanos`] has turned into `expr`.
 pub(super) fn find_narrowed(expr: &Expr) -> Option<&Expr> {
     match expr {
-        Expr::ScalarFunction(call) if [EXACT_MICROS.name(), FLOOR_TO_MICROS.name()].contains(&call.name()) => {
-            call.args.first()
-        }
+        Expr::ScalarFunction(call) if call.name() == EXACT_MICROS.name() => call.args.first(),
         _ => None,
     }
 }

@@ -1,8 +1,6 @@
-//! Refuses numbers that were probably not meant as ticks or as conditions, as PostgreSQL does, and warns about casts of
-//! text that lose nanoseconds.
+//! Refuses numbers that were probably not meant as ticks or as conditions, as PostgreSQL does.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::{Expr, Operator};
@@ -18,7 +16,6 @@ use super::lists::varies_by_row;
 use super::operators::undefined_operator;
 use super::{Coercer, as_integer_literal};
 use crate::plan::types::ExprType;
-use crate::tree::Tree;
 
 /// A larger shift is too long for days, and for the seconds of a day.
 const SUSPECT_TICKS_MAX: u64 = 100_000;
@@ -88,33 +85,6 @@ pub(super) fn accept_whole_numeric(coercer: &Coercer<'_>, number: Expr) -> Resul
 fn refuse_operands(coercer: &Coercer<'_>, operands: [&Expr; 2], mismatch: Mismatch<'_>, hint: String) -> Result<()> {
     let [time, number] = operands.map(|operand| coercer.expr_type(operand).unwrap_or_else(ExprType::unknown));
     coercer.context.refuse_mistake(from_datafusion(mismatch(&time, &number)).with_hint(hint)).map_err(to_datafusion)
-}
-
-/// Warns about each `label::timestamptz` in an expression that has yet to be coerced, if the database has nanoseconds.
-/// The result of that cast has microseconds, because any row's text may be a time after 2262.
-pub(super) fn check_text_casts(coercer: &Coercer<'_>, expr: &Expr) {
-    if coercer.context.precision() != Precision::Nano {
-        return;
-    }
-    let is_computed_text = |text: &Expr| {
-        !matches!(text, Expr::Literal(..) | Expr::Placeholder(_))
-            && coercer.arrow_type(text).is_some_and(|given| given.is_string())
-    };
-    let _ = expr.apply(|part| {
-        match part {
-            // A precision asks for the rounding.
-            Expr::ScalarFunction(call) if call.name() == "pg_precision" => return Ok(TreeNodeRecursion::Jump),
-            Expr::Cast(cast)
-                if matches!(cast.field.data_type(), DataType::Timestamp(..)) && is_computed_text(&cast.expr) =>
-            {
-                let message = "a cast of computed text rounds a time to microseconds; \
-                               cast each literal to keep its nanoseconds, or write timestamptz(6)";
-                coercer.context.warn_of_mistake(message.to_owned());
-            }
-            _ => {}
-        }
-        Ok(TreeNodeRecursion::Continue)
-    });
 }
 
 /// Returns a hint if `number` stands for a time in 1970.

@@ -41,7 +41,6 @@ mod labels;
 mod lists;
 mod local_buckets;
 mod mistakes;
-mod nanos_origin;
 mod operators;
 mod ordered_text;
 mod padding;
@@ -75,7 +74,6 @@ use super::types::ExprType;
 use crate::tables::PlanContext;
 use crate::tree::{PlanTree, Tree};
 pub(super) use labels::has_chars;
-use nanos_origin::Origins;
 pub(super) use operators::is_comparison;
 pub(super) use sets::strip_values_casts;
 use sql_functions::chain;
@@ -118,11 +116,10 @@ fn coerce_node(node: LogicalPlan, context: &PlanContext) -> Result<Transformed<L
     let is_limit = matches!(node, LogicalPlan::Limit(_));
     let is_projection = matches!(node, LogicalPlan::Projection(_));
     let is_filter = matches!(node, LogicalPlan::Filter(_));
-    let rewriter = Coercer { schema: &schema, origins: Origins::trace(&node.inputs()), context };
+    let rewriter = Coercer { schema: &schema, context };
     let names = NamePreserver::new(&node);
     let mut coerce_expr = |expr: Expr| {
         let name = names.save(&expr);
-        mistakes::check_text_casts(&rewriter, &expr);
         let is_sum = as_aggregate_call(&expr).is_some_and(|(name, _)| name == "sum");
         let expr = if is_limit { type_limit_parameters(expr)? } else { Transformed::no(expr) };
         // The type of a sum tells an int from a bigint.
@@ -158,7 +155,7 @@ impl ExprPlanner for EarlyCoercion {
 
     fn plan_binary_op(&self, raw: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
         syntax::budget::spend(1);
-        let rewriter = Coercer { schema, origins: Origins::default(), context: &self.0 };
+        let rewriter = Coercer { schema, context: &self.0 };
         if let Some(test) = rewriter.plan_subnet_test(&raw) {
             return Ok(PlannerResult::Planned(test));
         }
@@ -302,7 +299,6 @@ fn type_limit_parameters(expr: Expr) -> Result<Transformed<Expr>> {
 /// Coerces the expressions of one plan node, whose input has the given schema.
 struct Coercer<'a> {
     schema: &'a DFSchema,
-    origins: Origins,
     context: &'a PlanContext,
 }
 

@@ -9,9 +9,7 @@ use datafusion::logical_expr::expr::Cast;
 use datafusion::logical_expr::logical_plan::{EmptyRelation, Projection, Union};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Values};
 
-use super::distant_times::{drop_nanos, fit_constant, has_nanos, may_exceed_nanos, parse_with_nanos};
-use super::lists::varies_by_row;
-use super::nanos_origin::{Origin, Origins, trace_outputs};
+use super::distant_times::{drop_nanos, fit_constant, parse_with_nanos};
 use super::{Coercer, narrow_literal};
 use crate::lower::sets::SIDE_MARKERS;
 use crate::plan::types::{ExprType, common_type};
@@ -63,7 +61,6 @@ pub(super) fn coerce_union(union: Union, context: &PlanContext) -> Result<Logica
     }
 
     merged.iter().for_each(|plan| common.fit_constants(plan, context));
-    common.fit_columns(&merged);
     let merged = merged.into_iter().map(|plan| convert_columns(plan, &common.types, context).map(Arc::new));
     Ok(LogicalPlan::Union(Union::try_new(merged.collect::<Result<_>>()?)?))
 }
@@ -96,25 +93,6 @@ impl UnionTypes<'_> {
     fn fit_constants(&mut self, input: &LogicalPlan, context: &PlanContext) {
         if let LogicalPlan::Projection(list) = input {
             self.types.iter_mut().zip(&list.expr).for_each(|(common, value)| fit_constant(common, value, context));
-        }
-    }
-
-    /// Gives microseconds to each timestamp type that has nanoseconds only through casts, if an input selects a column
-    /// that they may not hold.
-    fn fit_columns(&mut self, inputs: &[LogicalPlan]) {
-        let origins: Vec<_> = inputs.iter().map(trace_outputs).collect();
-        for (at, common) in self.types.iter_mut().enumerate().filter(|(_, common)| has_nanos(&common.arrow)) {
-            let is_cast = origins.iter().map(|outputs| outputs[at]).max() == Some(Origin::Cast);
-            let may_exceed = |input: &LogicalPlan| {
-                let is_constant = matches!(input, LogicalPlan::Projection(list) if !varies_by_row(&list.expr[at]));
-                !is_constant && may_exceed_nanos(input.schema().field(at).data_type())
-            };
-            if let DataType::Timestamp(unit, _) = &mut common.arrow
-                && is_cast
-                && inputs.iter().any(may_exceed)
-            {
-                *unit = TimeUnit::Microsecond;
-            }
         }
     }
 }
@@ -193,32 +171,22 @@ pub(super) fn convert_columns(plan: LogicalPlan, to: &[ExprType], context: &Plan
     }
     if let LogicalPlan::Projection(projection) = plan {
         // Literals must be converted in place, because a projection above would see them as text.
-        let origins = Origins::trace(&[&projection.input]);
-        let rewriter = Coercer { schema: projection.input.schema(), origins, context };
+        let rewriter = Coercer { schema: projection.input.schema(), context };
         let exprs = projection.expr.into_iter().zip(to).enumerate().map(|(at, (expr, to))| {
             let (relation, field) = projection.schema.qualified_field(at);
-            convert_expr(&rewriter, expr, to)?.alias_qualified(relation.cloned(), field.name()).pipe(Ok)
+            Ok(convert_expr(&rewriter, expr, to)?.alias_qualified(relation.cloned(), field.name()))
         });
         let exprs = exprs.collect::<Result<Vec<_>>>()?;
         return Ok(LogicalPlan::Projection(Projection::try_new(exprs, projection.input)?));
     }
-    let rewriter = Coercer { schema: plan.schema(), origins: Origins::trace(&[&plan]), context };
+    let rewriter = Coercer { schema: plan.schema(), context };
     let exprs = plan.schema().iter().zip(to).map(|((relation, field), to)| {
         let column = Expr::Column(Column::new(relation.cloned(), field.name()));
-        convert_expr(&rewriter, column, to)?.alias_qualified(relation.cloned(), field.name()).pipe(Ok)
+        Ok(convert_expr(&rewriter, column, to)?.alias_qualified(relation.cloned(), field.name()))
     });
     let exprs = exprs.collect::<Result<Vec<_>>>()?;
     Ok(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?))
 }
-
-/// Passes a value to a function, for use in method chains.
-trait Pipe: Sized {
-    fn pipe<T>(self, into: impl FnOnce(Self) -> T) -> T {
-        into(self)
-    }
-}
-
-impl Pipe for Expr {}
 
 fn convert_expr(rewriter: &Coercer<'_>, expr: Expr, to: &ExprType) -> Result<Expr> {
     let mut expr = narrow_literal(expr.unalias());
@@ -247,7 +215,7 @@ fn convert_expr(rewriter: &Coercer<'_>, expr: Expr, to: &ExprType) -> Result<Exp
 /// Converts each column of a VALUES list to the common type of its rows.
 pub(super) fn coerce_values(values: Values, context: &PlanContext) -> Result<LogicalPlan> {
     let empty = DFSchema::empty();
-    let rewriter = Coercer { schema: &empty, origins: Origins::default(), context };
+    let rewriter = Coercer { schema: &empty, context };
     let Values { schema, values } = values;
     let mut rows = Vec::with_capacity(values.len());
     for row in values {

@@ -15,10 +15,9 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use model::{Error, Precision, error};
 
 use super::distant_times::{
-    drop_nanos_beside_distant, find_widened, fit_constant, has_nanos, is_distant, is_in_nanos, may_exceed_nanos,
-    needs_micros, parse_with_nanos,
+    drop_nanos_beside_distant, find_widened, fit_constant, has_nanos, holds_nanos, is_distant, is_in_nanos,
+    may_exceed_nanos, needs_micros, parse_with_nanos,
 };
-use super::nanos_origin::holds_nanos;
 use super::mistakes::accept_whole_numeric;
 use super::operators::{call, undefined_operator};
 use super::records::rename_fields;
@@ -27,7 +26,7 @@ use crate::compat::signatures::{Parameter, Signature};
 use crate::plan::types::{ExprType, category, common_type};
 use crate::tree::Tree;
 use sql_context::error::{located_error, to_datafusion};
-use sql_functions::pg::time::nanos::{FLOOR_TO_MICROS, ROUND_TO_MICROS};
+use sql_functions::pg::time::nanos::FLOOR_TO_MICROS;
 use sql_functions::pg::{float_nullif, octet_length, varying_lag_lead};
 use sql_functions::strict::make_strict;
 use syntax::pgtype::PgType;
@@ -322,7 +321,7 @@ impl Coercer<'_> {
     pub(super) fn coerce_arguments(&self, call: ScalarFunction) -> Result<Expr> {
         let ScalarFunction { func, mut args } = call;
         match (func.name(), args.as_mut_slice()) {
-            ("pg_series", times) => _ = drop_nanos_beside_distant(self, times),
+            ("pg_series", times) => drop_nanos_beside_distant(self, times),
             // A time is in the same bucket as its microsecond.
             ("date_bin" | "time_bucket", [_, times @ ..]) if needs_micros(self, times) => {
                 for time in times.iter_mut().filter(|time| is_in_nanos(self, time)) {
@@ -333,7 +332,7 @@ impl Coercer<'_> {
             }
             // As in PostgreSQL, a cast with a precision gives microseconds.
             ("pg_precision", [time, digits]) if is_in_nanos(self, time) && as_integer_literal(digits) <= Some(6) => {
-                *time = ROUND_TO_MICROS.call(vec![std::mem::take(time)]);
+                *time = super::casts::cast_to_micros(self, std::mem::take(time));
             }
             _ => {}
         }
