@@ -53,7 +53,9 @@ operators! {
     MODULO = Modulo
 }
 
-pub(crate) fn overflow() -> datafusion::error::DataFusionError {
+/// Returns error 22003 for a result that has too many digits.
+#[must_use]
+pub fn overflow() -> datafusion::error::DataFusionError {
     to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"))
 }
 
@@ -77,7 +79,7 @@ fn shape(data_type: &DataType) -> Result<NumericShape> {
 
 /// Widens an integer or decimal array to 256-bit decimals of the same scale. Callers can then read every value as an
 /// `i256` without its decimal point: 1.50 is 150.
-pub(crate) fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
+pub fn to_unscaled(array: &ArrayRef) -> Result<Decimal256Array> {
     let wide = match array.data_type() {
         DataType::Decimal256(..) => Arc::clone(array),
         DataType::Decimal128(_, scale) => {

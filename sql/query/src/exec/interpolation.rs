@@ -2,11 +2,13 @@
 
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Decimal128Type, Float64Type};
+use arrow::datatypes::{DataType, Decimal128Type, Float64Type, i256};
 use datafusion::common::Result;
 
 use sql_context::memory::query_context::check_cancelled;
+use sql_functions::pg::numeric;
 use sql_functions::to_numbers;
+use syntax::pgvalue::numeric::NumericShape;
 
 /// A point on the line between the values of two rows.
 #[derive(Clone, Copy)]
@@ -59,6 +61,9 @@ pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rou
         let results: Decimal128Array = collect_rows(points.map(|point| point.and_then(compute)))?;
         return Ok(cast(&results.with_precision_and_scale(38, 0)?, data_type)?);
     }
+    if let Some(shape) = NumericShape::from_arrow(data_type) {
+        return interpolate_numerics(values, shape, points);
+    }
     let doubles = to_numbers::<Float64Type>(values)?;
     let compute = |point: LinePoint| {
         let [from, to] = point.rows.map(|row| doubles.value(row));
@@ -72,4 +77,22 @@ pub(super) fn interpolate(values: &ArrayRef, points: Vec<Option<LinePoint>>, rou
     };
     let results: Float64Array = collect_rows(points.map(|point| point.map(compute)))?;
     Ok(cast(&results, data_type)?)
+}
+
+/// Rounds each value as the quotient of two numerics would be.
+fn interpolate_numerics(
+    values: &ArrayRef,
+    shape: NumericShape,
+    points: impl Iterator<Item = Option<LinePoint>>,
+) -> Result<ArrayRef> {
+    let digits = numeric::to_unscaled(values)?;
+    let compute = |point: LinePoint| {
+        let [from, to] = point.rows.map(|row| digits.value(row));
+        let [elapsed, span] = [point.elapsed, point.span].map(|time| i256::from_i128(time.into()));
+        let terms = from.checked_mul(span - elapsed).zip(to.checked_mul(elapsed));
+        let total = terms.and_then(|(from, to)| from.checked_add(to)).ok_or_else(numeric::overflow)?;
+        numeric::quotient((total, shape), (span, NumericShape::fixed(20, 0)), shape)
+    };
+    let results: Result<Vec<_>> = collect_rows(points.map(|point| point.map(compute).transpose()))?;
+    numeric::from_unscaled(results?, values.data_type())
 }

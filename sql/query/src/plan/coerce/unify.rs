@@ -381,7 +381,10 @@ impl Coercer<'_> {
                 return self.coerce_arguments(ScalarFunction::new_udf(datafusion::functions::unicode::substr(), args));
             }
             "encode" | "get_byte" | "get_bit" | "convert_from" => return rebuild(self.coerce_bytea_argument(args)?),
-            "to_hex" | "pg_series" => return rebuild(args.into_iter().map(narrow_literal).collect()),
+            "to_hex" if let [number] = args.as_slice() => {
+                return rebuild(vec![accept_whole_numeric(self, narrow_literal(number.clone()))?]);
+            }
+            "pg_series" => return rebuild(args.into_iter().map(narrow_literal).collect()),
             name => {
                 self.check_text_arguments(name, &args)?;
                 let args = coerce_integer_arguments(self, name, self.coerce_time_arguments(name, args)?)?;
