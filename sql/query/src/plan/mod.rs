@@ -653,7 +653,7 @@ impl Planner {
         if !planned.needs_nanoseconds() {
             values.iter_mut().for_each(sql_functions::pg::time::nanos::round_to_micros);
         }
-        rule_order::bind_values(planned.plan.clone(), values, &planned.context).map_err(from_datafusion)
+        rule_order::bind_values(planned.plan.clone(), &values, &planned.context).map_err(from_datafusion)
     }
 }
 

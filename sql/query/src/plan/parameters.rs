@@ -8,6 +8,7 @@
 use std::ops::ControlFlow;
 
 use arrow::datatypes::DataType;
+use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Case, InList, Placeholder};
@@ -40,7 +41,11 @@ pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> 
     let replace = |part: Expr| {
         let Expr::Placeholder(Placeholder { id, .. }) = &part else { return Ok(Transformed::no(part)) };
         match parse_index(id).and_then(|index| values.get(index)) {
-            Some(value) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
+            Some(value) => {
+                // Without metadata, a small bigint would count as an int.
+                let metadata = matches!(value, ScalarValue::Int64(_)).then(FieldMetadata::new_empty);
+                Ok(Transformed::yes(Expr::Literal(value.clone(), metadata)))
+            }
             None => Err(to_datafusion(error!(UndefinedParameter, "there is no parameter {id}"))),
         }
     };
@@ -58,6 +63,17 @@ pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> 
             .map_data(LogicalPlan::recompute_schema)
     });
     Ok(bound?.data)
+}
+
+/// Removes the marks that [`replace_with_values`] has put on bigints. DataFusion would tell such a literal from an equal
+/// one.
+pub(super) fn remove_type_marks(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let is_marked = |part: &Expr| matches!(part, Expr::Literal(_, Some(metadata)) if metadata.is_empty());
+    let remove_mark = |part: Expr| match part {
+        Expr::Literal(value, Some(metadata)) if metadata.is_empty() => Ok(Transformed::yes(Expr::Literal(value, None))),
+        other => Ok(Transformed::no(other)),
+    };
+    Ok(plan.rewrite_nodes_up(|node| rewrite_expressions(node, is_marked, |expr| expr.transform_up(remove_mark)))?.data)
 }
 
 impl ParameterTypes {

@@ -78,20 +78,10 @@ pub(super) fn complete_typed_plan(
     sequence_calls::preserve_calls(plan)
 }
 
-/// Replaces the parameters of a plan with their values.
-pub(super) fn bind_values(
-    mut plan: LogicalPlan,
-    values: Vec<ScalarValue>,
-    context: &PlanContext,
-) -> Result<LogicalPlan> {
-    // As a literal, a small bigint would count as an int.
-    let is_small_bigint =
-        |value: &ScalarValue| matches!(value, ScalarValue::Int64(Some(number)) if i32::try_from(*number).is_ok());
-    if values.iter().any(is_small_bigint) {
-        plan = coerce::bigint_parameters::cast_bigint_parameters(plan)?;
-    }
-    // Coerce again, because a parameter that is compared with a timestamp has only now become a literal.
-    coerce_with_references(parameters::replace_with_values(plan, &values)?, context)
+/// Replaces the parameters of a plan with their values, and coerces it again. That changes no SQL type. But only a
+/// value tells the scale of a numeric, whether a time has nanoseconds, and the keys that a scan can look up.
+pub(super) fn bind_values(plan: LogicalPlan, values: &[ScalarValue], context: &PlanContext) -> Result<LogicalPlan> {
+    parameters::remove_type_marks(coerce_with_references(parameters::replace_with_values(plan, values)?, context)?)
 }
 
 /// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more

@@ -172,7 +172,9 @@ fn without_casts(expr: &Expr) -> &Expr {
             [operand] => without_casts(operand),
             _ => expr,
         },
-        Expr::ScalarFunction(call) if find_canonical_label(expr).is_some() => without_casts(&call.args[0]),
+        Expr::ScalarFunction(call) if find_canonical_label(expr).is_some() || call.name() == inet::to_text().name() => {
+            without_casts(&call.args[0])
+        }
         _ => expr,
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::utils::base_type;
-use datafusion::common::{Column, DFSchema, Result, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::{Cast, ScalarFunction};
 use datafusion::logical_expr::utils::{grouping_set_to_exprlist, merge_schema};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan, Operator};
@@ -23,7 +23,7 @@ use super::as_aggregate_call;
 use super::chars::{CharResolver, cast_elements, convert_outputs, list_compared_pairs};
 use super::fields::{field_of, type_of};
 use super::padding::{find_cast_label, find_char_label, is_char_cast};
-use super::scopes::{ColumnInference, Input, Scopes, find_fact, find_subquery, rewrite_keeping_names};
+use super::scopes::{Input, Scopes, find_label, find_subquery, rewrite_keeping_names};
 use super::string_types::{
     Choice, find_named_type, forget_length, is_string_type, is_undeclared, is_unknown, merge_labels,
 };
@@ -36,7 +36,7 @@ use sql_functions::pg::{COMPARED_ARRAY, QUANTIFIED, keyed_values, values_marker}
 use syntax::pgtype::PgType;
 
 /// For each output column of a plan node, the label that marks it as holding `json` or `jsonb`, or `None`.
-type Labels = Vec<Option<TypeLabel>>;
+pub(super) type Labels = Vec<Option<TypeLabel>>;
 
 /// Infers the type labels in a plan and attaches them to its expressions. A plan without any is returned
 /// unchanged. With `resolves_chars`, a plan with a CHAR(n) also has that type and VARCHAR tracked, and its expressions
@@ -46,7 +46,7 @@ pub(super) fn infer(plan: LogicalPlan, resolves_chars: bool) -> Result<LogicalPl
     if !tracks_chars && !has_labels(&plan) {
         return Ok(plan);
     }
-    Ok(LabelInference { scopes: Scopes::new(), tracks_chars }.rewrite_plan(plan)?.0)
+    Ok(LabelInference { scopes: Scopes::default(), tracks_chars }.rewrite_plan(plan)?.0)
 }
 
 fn has_labels(plan: &LogicalPlan) -> bool {
@@ -106,6 +106,10 @@ fn converts_to_text(expr: &Expr) -> bool {
                 || call.name().starts_with(TEXTCAT.name())
         }
         Expr::BinaryExpr(binary) => binary.op == Operator::StringConcat,
+        // The cast of a parameter has not become a call.
+        Expr::Cast(cast) => {
+            find_named_type(cast).is_some_and(|label| [TypeLabel::TEXT, TypeLabel::VARCHAR].contains(&label))
+        }
         _ => false,
     }
 }
@@ -115,8 +119,8 @@ fn is_json_function(call: &ScalarFunction) -> bool {
 }
 
 /// The pass that infers the type label of each column.
-struct LabelInference {
-    scopes: Scopes<Option<TypeLabel>>,
+pub(super) struct LabelInference {
+    pub(super) scopes: Scopes,
     tracks_chars: bool,
 }
 
@@ -130,14 +134,10 @@ struct NodeContext {
     reads_tables: bool,
 }
 
-impl ColumnInference for LabelInference {
-    type Fact = Option<TypeLabel>;
-
-    fn scopes(&mut self) -> &mut Scopes<Self::Fact> {
-        &mut self.scopes
-    }
-
-    fn rewrite_node(&mut self, node: LogicalPlan, first_input: usize) -> Result<(LogicalPlan, Labels)> {
+impl LabelInference {
+    /// Rewrites one node, and returns it with the labels of its outputs. Its inputs are rewritten already, and start at
+    /// `first_input` in the scopes.
+    pub(super) fn rewrite_node(&mut self, node: LogicalPlan, first_input: usize) -> Result<(LogicalPlan, Labels)> {
         let reads_tables = matches!(node, LogicalPlan::Join(_) | LogicalPlan::Aggregate(_));
         let site = NodeContext { schema: merge_schema(&node.inputs()), first_input, reads_tables };
         let mut node = rewrite_keeping_names(node, |expr| self.label_tree(expr, &site))?;
@@ -147,9 +147,7 @@ impl ColumnInference for LabelInference {
         }
         Ok((node, labels))
     }
-}
 
-impl LabelInference {
     fn label_tree(&mut self, expr: Expr, site: &NodeContext) -> Result<Expr> {
         let expr = if self.tracks_chars { self.resolve_written_arrays(expr, site)? } else { expr };
         let inference = RefCell::new(self);
@@ -220,7 +218,7 @@ impl LabelInference {
             }
         };
         for (input, known) in inputs.into_iter().zip(&self.scopes.inputs[site.first_input..]) {
-            convert_outputs(input, &known.facts, labels, &schema)?;
+            convert_outputs(input, &known.labels, labels, &schema)?;
         }
         Ok(())
     }
@@ -239,8 +237,9 @@ impl LabelInference {
         let inputs = &self.scopes.inputs[site.first_input..];
         let fields = plan.schema().fields();
         let expr_label = |expr: &Expr| self.existing_label(expr, site);
-        let input_label =
-            |at: usize| merge_labels(inputs.iter().filter_map(|input| input.facts.get(at).cloned()).map(Choice::Typed));
+        let input_label = |at: usize| {
+            merge_labels(inputs.iter().filter_map(|input| input.labels.get(at).cloned()).map(Choice::Typed))
+        };
         Ok(match plan {
             LogicalPlan::Projection(node) => node.expr.iter().map(expr_label).collect(),
             LogicalPlan::Distinct(Distinct::On(node)) => node.select_expr.iter().map(expr_label).collect(),
@@ -252,7 +251,7 @@ impl LabelInference {
                 labels.into_iter().chain(node.aggr_expr.iter().map(expr_label)).collect()
             }
             LogicalPlan::Window(node) => {
-                inputs[0].facts.iter().cloned().chain(node.window_expr.iter().map(expr_label)).collect()
+                inputs[0].labels.iter().cloned().chain(node.window_expr.iter().map(expr_label)).collect()
             }
             LogicalPlan::Unnest(node) => node.dependency_indices.iter().copied().map(input_label).collect(),
             LogicalPlan::Values(node) => (0..fields.len())
@@ -263,9 +262,9 @@ impl LabelInference {
                 plan.schema().columns().iter().map(|column| find_label(inputs, column)).collect()
             }
             LogicalPlan::Union(union) if self.tracks_chars => {
-                let find_choice = |(plan, input): (&Arc<LogicalPlan>, &Input<_>), at: usize| match plan.as_ref() {
+                let find_choice = |(plan, input): (&Arc<LogicalPlan>, &Input), at: usize| match plan.as_ref() {
                     LogicalPlan::Projection(list) if is_unknown(&list.expr[at]) => Choice::Untyped { is_null: false },
-                    _ => Choice::Typed(input.facts.get(at).cloned().flatten()),
+                    _ => Choice::Typed(input.labels.get(at).cloned().flatten()),
                 };
                 let choices = |at| union.inputs.iter().zip(inputs).map(move |input| find_choice(input, at));
                 (0..fields.len()).map(|at| merge_labels(choices(at))).collect()
@@ -293,7 +292,7 @@ impl LabelInference {
         }
 
         let subquery_label = find_subquery(&mut expr).map(|subquery| self.rewrite_subquery(subquery)).transpose()?;
-        let label = match (&mut expr, subquery_label.map(Option::flatten)) {
+        let label = match (&mut expr, subquery_label) {
             (Expr::ScalarSubquery(_), Some(label)) => label,
             (Expr::InSubquery(test), Some(label)) if self.tracks_chars => {
                 self.with_resolver(site, |resolver| resolver.resolve_subquery(test, label))?;
@@ -517,10 +516,6 @@ pub(super) fn with_label(expr: Expr, label: Option<TypeLabel>) -> Expr {
         Some(label) => attach_label(expr, label),
         None => expr,
     }
-}
-
-fn find_label(inputs: &[Input<Option<TypeLabel>>], column: &Column) -> Option<TypeLabel> {
-    find_fact(inputs, column)?.clone()
 }
 
 fn can_hold_json(data_type: &DataType) -> bool {

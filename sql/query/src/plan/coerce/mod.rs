@@ -24,7 +24,6 @@
 //! Start reading at [`coerce`].
 
 mod arrays;
-pub(super) mod bigint_parameters;
 mod bindings;
 mod bytea;
 pub(super) mod canonical_text;
@@ -240,14 +239,13 @@ fn reveal_strings(mut expr: Expr) -> Expr {
     expr
 }
 
-/// Narrows an integer literal to `int4` if it fits, as in PostgreSQL.
+/// Narrows an integer literal to `int4` if it fits, as in PostgreSQL. One with metadata has a declared type.
 fn narrow_literal(expr: Expr) -> Expr {
     match expr {
-        Expr::Literal(ScalarValue::Int64(Some(n)), metadata) => match i32::try_from(n) {
-            // PostgreSQL parses the minimum int4 as the negation of 2147483648, which is an int8.
-            Ok(n) if n != i32::MIN => Expr::Literal(ScalarValue::Int32(Some(n)), metadata),
-            _ => Expr::Literal(ScalarValue::Int64(Some(n)), metadata),
-        },
+        // PostgreSQL parses the minimum int4 as the negation of 2147483648, which is an int8.
+        Expr::Literal(ScalarValue::Int64(Some(n)), None) if let Ok(n @ -2_147_483_647..) = i32::try_from(n) => {
+            Expr::Literal(ScalarValue::Int32(Some(n)), None)
+        }
         other => other,
     }
 }
@@ -469,8 +467,7 @@ impl Coercer<'_> {
     /// Returns the PostgreSQL type of an expression, or `None` if it cannot be determined.
     fn expr_type(&self, expr: &Expr) -> Option<ExprType> {
         Some(match expr {
-            Expr::Literal(value, metadata) if value.is_null() && (value.data_type().is_null() || is_text(value)) => {
-                let _ = metadata;
+            Expr::Literal(value, _) if value.is_null() && (value.data_type().is_null() || is_text(value)) => {
                 ExprType::unknown()
             }
             Expr::Literal(value, None) if is_text(value) => ExprType::unknown(),

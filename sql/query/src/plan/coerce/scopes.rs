@@ -1,7 +1,7 @@
-//! Walks a plan from its tables upwards, for the passes that infer a *fact* about each column and rewrite expressions
-//! by those facts. It keeps track of what is in scope in subqueries, lateral joins and recursive queries.
+//! Walks a plan from its tables upwards for [`LabelInference`]. It keeps track of the columns that are in scope in
+//! subqueries, lateral joins and recursive queries.
 //!
-//! Start reading at [`ColumnInference`].
+//! Start reading at [`LabelInference::rewrite_plan`].
 
 use std::sync::Arc;
 
@@ -11,84 +11,72 @@ use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
 
+use super::labels::{LabelInference, Labels};
 use crate::plan::decorrelate::is_lateral;
 use crate::tree::{PlanTree, Tree};
+use sql_functions::pg::casts::type_label::TypeLabel;
 
-/// One input of a plan node, with the fact about each of its columns.
-pub(super) struct Input<F> {
+/// One input of a plan node, with the label of each of its columns.
+pub(super) struct Input {
     schema: DFSchemaRef,
-    pub(super) facts: Vec<F>,
+    pub(super) labels: Labels,
 }
 
-/// Returns the fact about a column, from the last input that has it.
-pub(super) fn find_fact<'a, F>(inputs: &'a [Input<F>], column: &Column) -> Option<&'a F> {
-    inputs.iter().rev().find_map(|input| input.facts.get(input.schema.maybe_index_of_column(column)?))
+/// Returns the label of a column, from the last input that has it.
+pub(super) fn find_label(inputs: &[Input], column: &Column) -> Option<TypeLabel> {
+    inputs.iter().rev().find_map(|input| input.labels.get(input.schema.maybe_index_of_column(column)?))?.clone()
 }
 
 /// The columns that the current node can refer to.
-pub(super) struct Scopes<F> {
+#[derive(Default)]
+pub(super) struct Scopes {
     /// A stack of inputs: first those of enclosing queries, then those of the current node.
-    pub(super) inputs: Vec<Input<F>>,
-    /// The name of each enclosing recursive query, with the facts of its non-recursive term.
-    recursions: Vec<(String, Vec<F>)>,
+    pub(super) inputs: Vec<Input>,
+    /// The name of each enclosing recursive query, with the labels of its non-recursive term.
+    recursions: Vec<(String, Labels)>,
 }
 
-impl<F> Scopes<F> {
-    pub(super) const fn new() -> Self {
-        Self { inputs: Vec::new(), recursions: Vec::new() }
-    }
-}
-
-/// A pass that infers a fact about each column.
-pub(super) trait ColumnInference {
-    type Fact: Clone;
-
-    fn scopes(&mut self) -> &mut Scopes<Self::Fact>;
-
-    /// Rewrites one node, and returns it with the facts about its outputs. Its inputs are rewritten already, and start
-    /// at `first_input` in the scopes.
-    fn rewrite_node(&mut self, node: LogicalPlan, first_input: usize) -> Result<(LogicalPlan, Vec<Self::Fact>)>;
-
-    /// Rewrites all nodes of a plan, and returns it with the facts about its outputs.
-    fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Self::Fact>)> {
+impl LabelInference {
+    /// Rewrites all nodes of a plan, and returns it with the labels of its outputs.
+    pub(super) fn rewrite_plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Labels)> {
         syntax::budget::spend(1);
         if let LogicalPlan::TableScan(scan) = &plan
-            && let Some((_, facts)) = self.scopes().recursions.iter().rfind(|(name, _)| name == scan.table_name.table())
+            && let Some((_, labels)) = self.scopes.recursions.iter().rfind(|(name, _)| name == scan.table_name.table())
         {
-            return Ok((plan, facts.clone()));
+            return Ok((plan, labels.clone()));
         }
 
         // The inputs of a node do not see each other, with two exceptions: the lateral side of a join sees the other
         // side, and the recursive term of a query reads the non-recursive one.
-        let first_input = self.scopes().inputs.len();
-        let outer_recursions = self.scopes().recursions.len();
+        let first_input = self.scopes.inputs.len();
+        let outer_recursions = self.scopes.recursions.len();
         let is_join = matches!(plan, LogicalPlan::Join(_));
         let mut recursion =
             if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
         let mut inputs = Vec::new();
         let rewrite_input = |input: LogicalPlan| {
             if is_join && is_lateral(&input) {
-                self.scopes().inputs.append(&mut inputs);
+                self.scopes.inputs.append(&mut inputs);
             }
-            let (input, facts) = self.rewrite_plan(input)?;
-            self.scopes().recursions.extend(recursion.take().map(|name| (name, facts.clone())));
-            inputs.push(Input { schema: Arc::clone(input.schema()), facts });
+            let (input, labels) = self.rewrite_plan(input)?;
+            self.scopes.recursions.extend(recursion.take().map(|name| (name, labels.clone())));
+            inputs.push(Input { schema: Arc::clone(input.schema()), labels });
             Ok(Transformed::yes(input))
         };
         let plan = plan.map_children(rewrite_input)?.data;
-        self.scopes().inputs.append(&mut inputs);
+        self.scopes.inputs.append(&mut inputs);
 
         let rewritten = self.rewrite_node(plan, first_input)?;
-        self.scopes().inputs.truncate(first_input);
-        self.scopes().recursions.truncate(outer_recursions);
+        self.scopes.inputs.truncate(first_input);
+        self.scopes.recursions.truncate(outer_recursions);
         Ok(rewritten)
     }
 
-    /// Rewrites a subquery, and returns the fact about its first output.
-    fn rewrite_subquery(&mut self, subquery: &mut Subquery) -> Result<Option<Self::Fact>> {
-        let (plan, facts) = self.rewrite_plan(subquery.subquery.as_ref().clone())?;
+    /// Rewrites a subquery, and returns the label of its first output.
+    pub(super) fn rewrite_subquery(&mut self, subquery: &mut Subquery) -> Result<Option<TypeLabel>> {
+        let (plan, labels) = self.rewrite_plan(subquery.subquery.as_ref().clone())?;
         subquery.subquery = Arc::new(plan);
-        Ok(facts.into_iter().next())
+        Ok(labels.into_iter().next().flatten())
     }
 }
 

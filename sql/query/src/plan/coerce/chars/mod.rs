@@ -74,6 +74,7 @@ impl CharResolver<'_> {
                     return Ok(resize_elements(texts, *length));
                 }
                 (Some(TypeLabel::Char(_)), _) => self.convert_choice(&mut cast.expr, label),
+                _ if cast.field.data_type().is_string() && self.is_nested(&cast.expr) => self.print(&mut cast.expr),
                 (_, true) if !cast.field.name().is_empty() => self.cast_to_text(&mut cast.expr),
                 (_, true) => {}
                 (_, false) => self.print(&mut cast.expr),
