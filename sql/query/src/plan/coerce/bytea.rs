@@ -1,13 +1,13 @@
 //! Reads a string such as `'\x6162'` as hexadecimal bytes when it is compared with a `bytea`, as INSERT does.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{AggregateUDF, Expr, SortExpr, lit};
 use std::sync::Arc;
 
 use super::Coercer;
-use super::operators::is_comparison;
+use super::operands::{any_operand, compares_operands};
 use crate::plan::types::ExprType;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
@@ -45,8 +45,8 @@ impl Coercer<'_> {
     pub(super) fn decode_hex_operands(&self, expr: Expr) -> Result<Expr> {
         let is_bytea = |operand: &Expr| self.arrow_type(operand) == Some(DataType::Binary);
         if !compares_operands(&expr)
-            || !any_operand(&expr, |operand| as_hex(operand).is_some())?
-            || !any_operand(&expr, is_bytea)?
+            || !any_operand(&expr, |operand| as_hex(operand).is_some())
+            || !any_operand(&expr, is_bytea)
         {
             return Ok(expr);
         }
@@ -64,19 +64,4 @@ fn as_hex(expr: &Expr) -> Option<&str> {
         Expr::Literal(ScalarValue::Utf8(Some(text)), _) if text.starts_with("\\x") => Some(text),
         _ => None,
     }
-}
-
-/// Returns whether `expr` is a comparison, a BETWEEN or an IN list.
-pub(super) fn compares_operands(expr: &Expr) -> bool {
-    match expr {
-        Expr::BinaryExpr(binary) => is_comparison(binary.op),
-        other => matches!(other, Expr::Between(_) | Expr::InList(_)),
-    }
-}
-
-/// Returns whether a direct operand of `expr` satisfies `matches`.
-pub(super) fn any_operand(expr: &Expr, matches: impl Fn(&Expr) -> bool) -> Result<bool> {
-    let visit =
-        |operand: &Expr| Ok(if matches(operand) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(expr.apply_children(visit)? == TreeNodeRecursion::Stop)
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::RawBinaryExpr;
@@ -11,8 +11,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Projection, lit};
 use sqlparser::ast::BinaryOperator;
 
 use super::Coercer;
-use super::bytea::compares_operands;
 use super::json::build_ordering_key;
+use super::operands::{compares_operands, list_operands};
 use super::padding::{pad_elements, unpad};
 use crate::tables::PlanContext;
 use crate::tree::Tree;
@@ -45,11 +45,8 @@ impl Coercer<'_> {
             other if compares_operands(other) => 0..0,
             _ => return Ok(expr),
         };
-        let mut found = None;
-        expr.apply_children(|operand| {
-            found = found.or_else(|| Some((self.canonical_type(operand)?, self.arrow_type(operand)?.is_nested())));
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        let describe = |operand| Some((self.canonical_type(operand)?, self.arrow_type(operand)?.is_nested()));
+        let found = list_operands(&expr).into_iter().find_map(describe);
         let Some((element, is_array)) = found else { return Ok(expr) };
 
         // Only arrays are compared with an array.

@@ -12,7 +12,8 @@ use datafusion::logical_expr::{
 use sql_functions::pg::time::nanos::{CEIL_TO_NANOS, EXACT_NANOS, FLOOR_TO_NANOS};
 
 use super::distant_times::{find_narrowed, find_widened, has_nanos};
-use super::operators::{binary, call, is_comparison};
+use super::operands::{compares_operands, list_operands};
+use super::operators::{binary, call};
 use super::sets::convert_columns;
 use super::{Coercer, cast_to};
 use crate::plan::types::ExprType;
@@ -28,8 +29,11 @@ const EXPANDED_OPERANDS_MAX: usize = 3;
 /// For other times the two are equal. The other operand stays as it is, so that scans and joins can use the predicate.
 pub(in crate::plan) fn compare_distant_times(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     use Operator::{Gt, GtEq, IsDistinctFrom, Lt, LtEq, NotEq};
-    let Some(operands) = list_operands(&expr) else { return Ok(Transformed::no(expr)) };
+    if !compares_operands(&expr) {
+        return Ok(Transformed::no(expr));
+    }
 
+    let operands = list_operands(&expr);
     let compares_columns = operands.iter().filter(|operand| operand.any_column_refs()).count() > 1;
     let find_time =
         |operand: &Expr| find_widened(operand, schema).filter(|time| may_overflow(time, compares_columns)).cloned();
@@ -72,21 +76,12 @@ pub(in crate::plan) fn compare_distant_times(expr: Expr, schema: &DFSchema) -> R
     Ok(Transformed::yes(exact))
 }
 
-/// Lists the operands of a comparison, or returns `None` for another expression.
-fn list_operands(expr: &Expr) -> Option<Vec<&Expr>> {
-    match expr {
-        Expr::BinaryExpr(binary) if is_comparison(binary.op) => Some(vec![&binary.left, &binary.right]),
-        Expr::Between(between) => Some(vec![&between.expr, &between.low, &between.high]),
-        Expr::InList(list) => Some(std::iter::once(&*list.expr).chain(&list.list).collect()),
-        _ => None,
-    }
-}
-
 /// Moves a comparison into the branches of a CASE or `coalesce` that has had to drop nanoseconds. Each branch is then
 /// compared in its own unit.
 pub(super) fn compare_branches(coercer: &Coercer<'_>, comparison: Expr) -> Result<Expr> {
     // Each operand that is expanded multiplies the size of the comparison.
-    let mut operands = list_operands(&comparison).into_iter().flatten().take(EXPANDED_OPERANDS_MAX);
+    let operands = compares_operands(&comparison).then(|| list_operands(&comparison));
+    let mut operands = operands.into_iter().flatten().take(EXPANDED_OPERANDS_MAX);
     let Some(choice) = operands.find(|operand| has_narrowed_branch(operand)) else { return Ok(comparison) };
     if comparison.is_volatile() || has_subquery(&comparison) {
         return Ok(comparison);

@@ -6,8 +6,8 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, Operator, lit};
 
 use super::Coercer;
-use super::bytea::{any_operand, compares_operands};
-use super::keys::{map_compared, to_normal_form};
+use super::keys::to_normal_form;
+use super::operands::{any_operand, compares_operands, map_compared};
 use super::operators::{binary, call};
 use sql_functions::pg::nested_order::COMPARE;
 
@@ -67,10 +67,10 @@ impl Coercer<'_> {
             other if compares_operands(other) => {}
             _ => return Ok(expr),
         }
-        if !any_operand(&expr, |operand| has_type(operand, DataType::is_nested))? {
+        if !any_operand(&expr, |operand| has_type(operand, DataType::is_nested)) {
             return Ok(expr);
         }
-        if !any_operand(&expr, |operand| has_type(operand, needs_normal_form))? {
+        if !any_operand(&expr, |operand| has_type(operand, needs_normal_form)) {
             return self.compare_jsonb(expr);
         }
         map_compared(expr, to_normal_form)

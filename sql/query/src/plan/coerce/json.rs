@@ -1,7 +1,7 @@
 //! Type coercion for JSON operators and casts. It runs after [`super::labels`] has determined which values are JSON.
 
 use datafusion::arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Case, Expr, Operator, lit, when};
@@ -9,8 +9,9 @@ use model::error;
 
 use super::Coercer;
 use super::fields::field_of;
-use super::keys::{map_compared, order_elements};
-use super::operators::{call, is_comparison};
+use super::keys::order_elements;
+use super::operands::{compares_operands, list_operands, map_compared};
+use super::operators::call;
 use crate::plan::types::ExprType;
 use crate::tree::Tree;
 use sql_context::error::to_datafusion;
@@ -49,7 +50,7 @@ impl Coercer<'_> {
     /// with a derived sort key. Other expressions are left unchanged.
     pub(super) fn compare_jsonb(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
-            Expr::BinaryExpr(binary) if is_comparison(binary.op) => return self.compare_operands(expr),
+            other if compares_operands(other) => return self.compare_operands(expr),
             Expr::ScalarFunction(call) if let Some(label) = find_searched_label(self, call) => {
                 for operand in &mut call.args[..2] {
                     *operand = build_ordering_key(std::mem::take(operand), &label);
@@ -63,7 +64,6 @@ impl Coercer<'_> {
             {
                 return self.compare_operands(expr);
             }
-            Expr::Between(_) | Expr::InList(_) => return self.compare_operands(expr),
             Expr::Case(Case { expr: Some(subject), .. }) if let Some(label) = self.jsonb_label(subject) => {
                 return map_compared(expr, |value| build_ordering_key(value, &label));
             }
@@ -81,11 +81,7 @@ impl Coercer<'_> {
     /// Replaces the operands of a comparison with keys that sort in `jsonb` order. Returns the comparison unchanged if
     /// an operand would not be `jsonb` in PostgreSQL, like the 5 in `j->'key' = 5`.
     fn compare_operands(&self, comparison: Expr) -> Result<Expr> {
-        let mut operands = Vec::new();
-        comparison.apply_children(|operand| {
-            operands.push(operand);
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        let operands = list_operands(&comparison);
         let label_of = |operand: &Expr| self.jsonb_label(compared_field(operand).map_or(operand, |args| &args[0]));
         let Some(label) = operands.iter().find_map(|operand| label_of(operand)) else { return Ok(comparison) };
 

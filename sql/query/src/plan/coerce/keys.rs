@@ -9,7 +9,7 @@
 //! | Enums, `inet` and `ctid` | They are equal as text, but have an order of their own. |
 //! | Arrays and records | They follow their elements, among which NULL is the greatest. |
 //!
-//! Start reading at [`Coercer::comparison_key`]. [`Coercer::replace_node_keys`] and [`map_compared`] find the places
+//! Start reading at [`Coercer::comparison_key`]. [`Coercer::replace_node_keys`] and [`super::operands`] find the places
 //! that compare.
 
 use std::mem::take;
@@ -56,25 +56,6 @@ fn replace_sort_keys(coercer: &Coercer<'_>, order: &mut [Sort]) {
     let Some((last, earlier)) = order.split_last_mut() else { return };
     earlier.iter_mut().for_each(|sort| coercer.replace_key(&mut sort.expr, Purpose::Order));
     coercer.replace_key(&mut last.expr, Purpose::FinalOrder);
-}
-
-/// Replaces each value that an expression compares: the subject and the WHEN values of a CASE, both sides of
-/// `x IN (SELECT …)`, or all operands of anything else.
-pub(super) fn map_compared(mut expr: Expr, build_key: impl Fn(Expr) -> Expr) -> Result<Expr> {
-    match &mut expr {
-        Expr::Case(case) => {
-            let compared = case.when_then_expr.iter_mut().map(|(when, _)| when).chain(&mut case.expr);
-            compared.for_each(|value| **value = build_key(take(value)));
-        }
-        Expr::InSubquery(test) => {
-            let rows = Arc::clone(&test.subquery.subquery);
-            let keys = rows.schema().columns().into_iter().map(Expr::Column).map(&build_key).collect();
-            test.subquery.subquery = Arc::new(LogicalPlan::Projection(Projection::try_new(keys, rows)?));
-            *test.expr = build_key(take(&mut test.expr));
-        }
-        _ => return expr.map_children(|operand| Ok(Transformed::yes(build_key(operand)))).data(),
-    }
-    Ok(expr)
 }
 
 /// Makes equal floats, intervals, or arrays and records of them identical, and keeps their type.

@@ -40,6 +40,7 @@ mod labels;
 mod lists;
 mod local_buckets;
 mod mistakes;
+mod operands;
 mod operators;
 mod ordered_text;
 mod padding;

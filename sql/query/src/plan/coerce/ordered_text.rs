@@ -1,7 +1,6 @@
 //! Orders the values that are held as text but do not sort as text: enums, IP addresses and `ctid`.
 
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{Expr, Operator};
 use model::error;
 use sql_context::error::to_datafusion;
@@ -9,9 +8,8 @@ use sql_functions::pg::NORMALIZE_FLOAT;
 use sql_functions::pg::casts::type_label::TypeLabel;
 
 use super::Coercer;
-use super::bytea::{any_operand, compares_operands};
-use super::keys::{build_sort_key, map_compared};
-use crate::tree::Tree;
+use super::keys::build_sort_key;
+use super::operands::{any_operand, compares_operands, list_operands, map_compared};
 
 impl Coercer<'_> {
     /// Returns the label of a value, row or array with such a type. After label inference, only columns and label
@@ -31,11 +29,7 @@ impl Coercer<'_> {
 
     /// Makes an expression compare sort keys if it orders such values.
     pub(super) fn compare_by_keys(&self, expr: Expr) -> Result<Expr> {
-        let mut label = None;
-        expr.apply_children(|operand| {
-            label = label.take().or_else(|| self.find_ordered_label(operand));
-            Ok(TreeNodeRecursion::Continue)
-        })?;
+        let label = list_operands(&expr).into_iter().find_map(|operand| self.find_ordered_label(operand));
         let Some(order) = label else { return Ok(expr) };
 
         let with_keys = |expr: Expr| map_compared(expr, |operand| build_sort_key(operand, &order));
@@ -60,7 +54,7 @@ impl Coercer<'_> {
             }
             Expr::Between(_) => return with_keys(expr),
             // A text can spell the same address in another way.
-            other if order == TypeLabel::INET && compares_operands(other) && any_operand(other, is_other_text)? => {
+            other if order == TypeLabel::INET && compares_operands(other) && any_operand(other, is_other_text) => {
                 return with_keys(expr);
             }
             Expr::ScalarFunction(call) if call.name() == "pg_any" && call.args.iter().any(is_ordering) => {
@@ -74,9 +68,9 @@ impl Coercer<'_> {
                 "an aggregate with DISTINCT and ORDER BY"
             }
             Expr::ScalarFunction(call) if matches!(call.name(), "array_append" | "array_prepend") => {
-                return check_literals(&expr, &order).map(|_| expr);
+                return check_literals(&expr, &order).map(|()| expr);
             }
-            other if compares_operands(other) => return check_literals(other, &order).map(|_| expr),
+            other if compares_operands(other) => return check_literals(other, &order).map(|()| expr),
             _ => return Ok(expr),
         };
 
@@ -89,15 +83,9 @@ impl Coercer<'_> {
     }
 }
 
-fn check_literals(comparison: &Expr, order: &TypeLabel) -> Result<TreeNodeRecursion> {
-    let TypeLabel::Enum(enum_type) = order else { return Ok(TreeNodeRecursion::Continue) };
-    comparison.apply_children(|operand| {
-        operand
-            .as_literal()
-            .and_then(|text| text.try_as_str()?)
-            .map(|label| enum_type.position(label))
-            .transpose()
-            .map_err(to_datafusion)?;
-        Ok(TreeNodeRecursion::Continue)
-    })
+/// Fails if a literal among the operands is no label of the enum.
+fn check_literals(comparison: &Expr, order: &TypeLabel) -> Result<()> {
+    let TypeLabel::Enum(enum_type) = order else { return Ok(()) };
+    let mut labels = list_operands(comparison).into_iter().filter_map(|operand| operand.as_literal()?.try_as_str()?);
+    labels.try_for_each(|label| enum_type.position(label).map(drop)).map_err(to_datafusion)
 }

@@ -14,9 +14,9 @@ use datafusion::functions::unicode::expr_fn::rpad;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator, Projection, lit};
 
 use super::Coercer;
-use super::bytea::any_operand;
 use super::fields::field_of;
 use super::json::{build_ordering_key, read_label};
+use super::operands::{any_operand, compares_operands};
 use super::operators::is_comparison;
 use crate::plan::types::ExprType;
 use crate::tables::PlanContext;
@@ -130,13 +130,12 @@ impl Coercer<'_> {
     /// Removes CHAR(n) padding from the operands of a comparison, a length function or a cast to text.
     pub(super) fn ignore_padding(&self, mut expr: Expr) -> Result<Expr> {
         match &mut expr {
-            Expr::BinaryExpr(binary) if is_comparison(binary.op) => {}
+            other if compares_operands(other) => {}
             Expr::ScalarFunction(call) if matches!(call.name(), "pg_text" | "length" | "character_length") => {}
             // DataFusion evaluates `x < ALL(array)` with these.
             Expr::ScalarFunction(call) if matches!(call.name(), "array_min" | "array_max") => {
                 return expr.map_children(|array| Ok(Transformed::yes(self.without_padding(array)))).data();
             }
-            Expr::Between(_) | Expr::InList(_) => {}
             Expr::InSubquery(test) => {
                 let rows = Arc::clone(&test.subquery.subquery);
                 let [field] = &rows.schema().fields()[..] else { return Ok(expr) };
@@ -152,7 +151,7 @@ impl Coercer<'_> {
             }
             _ => return Ok(expr),
         }
-        if !any_operand(&expr, |operand| self.char_field(operand).is_some())? {
+        if !any_operand(&expr, |operand| self.char_field(operand).is_some()) {
             return Ok(expr);
         }
         expr.map_children(|operand| Ok(Transformed::yes(self.trim_operand(operand)))).data()

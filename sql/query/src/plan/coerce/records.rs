@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::utils::base_type;
 use datafusion::logical_expr::Expr;
 use model::error;
@@ -14,9 +14,9 @@ use sql_functions::pg::conversion;
 use syntax::pgtype::PgType;
 
 use super::Coercer;
-use super::bytea::compares_operands;
 use super::fields::field_of;
 use super::labels::with_label;
+use super::operands::{compares_operands, list_operands};
 use crate::tree::Tree;
 
 /// Gives the same field names to all records that `expr` compares, or puts into one array.
@@ -33,11 +33,8 @@ pub(super) fn match_fields(coercer: &Coercer<'_>, mut expr: Expr) -> Result<Expr
         _ => return Ok(expr),
     }
 
-    let mut first_record = None;
-    expr.apply_children(|operand| {
-        first_record = coercer.arrow_type(operand).filter(holds_records);
-        Ok(if first_record.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
-    })?;
+    let first_record =
+        list_operands(&expr).into_iter().find_map(|operand| coercer.arrow_type(operand).filter(holds_records));
     let Some(model) = first_record else { return Ok(expr) };
     expr.map_children(|operand| rename_fields(coercer, operand, &model).map(Transformed::yes)).data()
 }
