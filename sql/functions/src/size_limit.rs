@@ -4,7 +4,6 @@
 //! Before each call, an upper bound on the size of the result is computed from the arguments, and that much memory is
 //! reserved. For a string result, the reservation is held until the result is dropped.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
@@ -16,9 +15,8 @@ use datafusion::execution::FunctionRegistry;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF};
 use model::error;
-use regex::Regex;
 
-use super::pg::compile_regex;
+use super::pg::{MatchDetail, compile_regex};
 use super::wrapper::wrap_function;
 use sql_context::error::to_datafusion;
 use sql_context::memory::query_context;
@@ -369,12 +367,7 @@ fn estimate_regexp_replace(args: &[Argument<'_>], rows: usize) -> Result<ResultS
             upper_bound if upper_bound <= SMALL_BYTES || !everywhere => upper_bound,
             upper_bound => {
                 let regex = compile_regex(pattern, &flags.replace('g', "")).ok();
-                // If the pattern matches the empty string, each match may be followed by an empty one.
-                let found = |regex: Rc<Regex>| {
-                    let matches = regex.find_iter(text).take_while(|_| query_context::check_cancelled().is_ok());
-                    matches.count() * if regex.is_match("") { 2 } else { 1 }
-                };
-                regex.map_or(upper_bound, |regex| times(found(regex)))
+                regex.map_or(upper_bound, |regex| times(regex.find_matches(text, 0, MatchDetail::Span).count()))
             }
         }
     }))

@@ -58,6 +58,7 @@ pub use math::{NORMALIZE_FLOAT, float_normalizer, float_nullif, number_negation}
 pub use null_fields::NULL_FIELDS;
 pub use payloads::bytea_substring;
 pub use regexp::like::like_function;
+pub(crate) use regexp::pattern::MatchDetail;
 pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;
 use regexp::similar;

@@ -1,9 +1,13 @@
 //! Regular expression functions, such as `regexp_replace`, `regexp_match` and `substring(text from pattern)`.
 
+mod ambiguity;
+mod automaton;
 pub(super) mod like;
 mod long_search;
+pub(crate) mod pattern;
 pub(crate) mod regex_translate;
 pub(crate) mod similar;
+mod subpattern;
 
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -14,10 +18,10 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::ScalarUDF;
 use model::error;
-use regex::{Captures, Regex};
 
 use super::batch_function::BatchFunction;
 use super::scalar::{Cell, RowFunction, text};
+use pattern::{Match, MatchDetail, Pattern};
 use regex_translate::compile_regex;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
@@ -47,13 +51,14 @@ fn row_functions() -> Vec<RowFunction> {
                 text(&args[2])?,
                 integer_parameter(start, "start", 1)?,
                 nth,
-            )))
+            )?))
         }),
         RowFunction::new("regexp_count", "tt?at", PgType::INT4, |_, args| {
             let regex = compile_argument("regexp_count", &args[1], args.get(3))?;
             let subject = text(&args[0])?;
             let start = byte_offset(subject, integer_parameter(args.get(2), "start", 1)?);
-            Ok(Cell::Int(find_matches(&regex, subject, start).count() as i64))
+            let mut matches = regex.find_matches(subject, start, MatchDetail::Span);
+            Ok(Cell::Int(matches.try_fold(0, |count, found| found.map(|_| count + 1))?))
         }),
         RowFunction::new("regexp_instr", "tt?aaata", PgType::INT4, |_, args| {
             let subject = text(&args[0])?;
@@ -77,10 +82,8 @@ fn row_functions() -> Vec<RowFunction> {
         RowFunction::new("pg_substring", "tt", PgType::TEXT, |_, args| {
             let subject = text(&args[0])?;
             let regex = compile_regex(text(&args[1])?, "").map_err(to_datafusion)?;
-            // Use the first capture group if the pattern has one.
-            let found =
-                find_matches(&regex, subject, 0).next().and_then(|found| found.get(usize::from(found.len() > 1)));
-            Ok(found.map_or(Cell::Null, |found| found.as_str().into()))
+            let found = regex.find_matches(subject, 0, MatchDetail::Groups).next().transpose()?;
+            Ok(found.and_then(|found| found.list_results().next()?).map_or(Cell::Null, Cell::from))
         }),
     ]
 }
@@ -92,8 +95,8 @@ fn batch_functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("regexp_match", texts_type, |_, args, count, _| {
             build_lists(args, count, |regex, given, flags, out| {
                 reject_global_flag("regexp_match", flags)?;
-                if let Some(found) = find_matches(regex, given, 0).next() {
-                    append_groups(&found, out.values());
+                if let Some(found) = regex.find_matches(given, 0, MatchDetail::Groups).next() {
+                    out.values().extend(found?.list_results());
                     out.append(true);
                 } else {
                     out.append(false);
@@ -104,7 +107,7 @@ fn batch_functions() -> Vec<ScalarUDF> {
         BatchFunction::udf("regexp_split_to_array", texts_type, |_, args, count, _| {
             build_lists(args, count, |regex, given, flags, out| {
                 reject_global_flag("regexp_split_to_array", flags)?;
-                split_at_matches(regex, given).into_iter().for_each(|part| out.values().append_value(part));
+                split_at_matches(regex, given)?.into_iter().for_each(|part| out.values().append_value(part));
                 out.append(true);
                 Ok(())
             })
@@ -156,7 +159,7 @@ fn reject_global_flag(function: &str, flags: &str) -> Result<()> {
     }))
 }
 
-fn compile_argument(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Result<Rc<Regex>> {
+fn compile_argument(function: &str, pattern: &Cell, flags: Option<&Cell>) -> Result<Rc<Pattern>> {
     let flags = flags.map_or(Ok(""), text)?;
     reject_global_flag(function, flags)?;
     compile_regex(text(pattern)?, flags).map_err(to_datafusion)
@@ -183,60 +186,46 @@ fn byte_offset(given: &str, start: i64) -> usize {
     given.char_indices().nth(before).map_or(given.len() + usize::from(given.chars().count() < before), |(at, _)| at)
 }
 
-/// Returns all matches from the byte offset `from` onward. Unlike with [`Regex::captures_iter`], an empty match may
-/// directly follow another match. Each search can read the whole text, so they end when the result is no longer needed.
-fn find_matches<'a>(regex: &'a Regex, given: &'a str, from: usize) -> impl Iterator<Item = Captures<'a>> {
-    let mut at = from;
-    let may_match = long_search::may_match(regex, given).unwrap_or(false);
-    std::iter::from_fn(move || {
-        check_cancelled().ok().filter(|()| may_match)?;
-        let found = (at <= given.len()).then(|| regex.captures_at(given, at)).flatten()?;
-        let whole = found.get(0)?;
-        at = match whole.end() {
-            end if whole.is_empty() => end + given[end..].chars().next().map_or(1, char::len_utf8),
-            end => end,
-        };
-        Some(found)
-    })
-}
-
 /// Returns the byte range of the n-th match or of one of its capture groups. The optional arguments are the start
 /// position, n, and the group number.
 fn find_nth_match(
-    regex: &Regex,
+    regex: &Pattern,
     given: &str,
     [start, nth, group]: [Option<&Cell>; 3],
 ) -> Result<Option<(usize, usize)>> {
     let start = integer_parameter(start, "start", 1)?;
     let group = integer_parameter(group, "subexpr", 0)?;
     let nth = usize::try_from(integer_parameter(nth, "n", 1)?.max(1) - 1).unwrap_or(usize::MAX);
-    let found = find_matches(regex, given, byte_offset(given, start)).nth(nth);
-    let part = found.and_then(|found| found.get(usize::try_from(group).ok()?));
-    Ok(part.map(|part| (part.start(), part.end())))
+    let detail = if group == 0 { MatchDetail::Span } else { MatchDetail::Groups };
+    let mut matches = regex.find_matches(given, byte_offset(given, start), detail).enumerate();
+    let found = matches.find_map(|(at, found)| (at == nth || found.is_err()).then_some(found)).transpose()?;
+    let part = found.and_then(|found| found.group_span(usize::try_from(group).ok()?));
+    Ok(part.map(|part| (part.start, part.end)))
 }
 
 /// Returns `given` with the `nth` match replaced, or with all matches replaced if `nth` is 0.
-fn replace_matches(regex: &Regex, given: &str, with: &str, start: i64, nth: i64) -> String {
+fn replace_matches(regex: &Pattern, given: &str, with: &str, start: i64, nth: i64) -> Result<String> {
     let mut out = String::with_capacity(given.len());
     let mut copied = 0;
-    for (found, at) in find_matches(regex, given, byte_offset(given, start)).zip(1..) {
+    let detail = if with.contains('\\') { MatchDetail::Groups } else { MatchDetail::Span };
+    for (found, at) in regex.find_matches(given, byte_offset(given, start), detail).zip(1..) {
+        let found = found?;
         if nth != 0 && at != nth {
             continue;
         }
-        let Some(whole) = found.get(0) else { break };
-        out.push_str(&given[copied..whole.start()]);
+        out.push_str(&given[copied..found.span.start]);
         expand_replacement(&found, with, &mut out);
-        copied = whole.end();
+        copied = found.span.end;
         if at == nth {
             break;
         }
     }
     out.push_str(&given[copied..]);
-    out
+    Ok(out)
 }
 
 /// Appends the replacement text, expanding `\1` to `\9` to the capture groups and `\&` to the whole match.
-fn expand_replacement(found: &Captures<'_>, with: &str, out: &mut String) {
+fn expand_replacement(found: &Match<'_>, with: &str, out: &mut String) {
     let mut chars = with.chars();
     while let Some(c) = chars.next() {
         let next = chars.clone().next();
@@ -247,7 +236,7 @@ fn expand_replacement(found: &Captures<'_>, with: &str, out: &mut String) {
             _ => None,
         };
         if let Some(group) = group {
-            out.push_str(found.get(group).map_or("", |part| part.as_str()));
+            out.push_str(found.group_text(group).unwrap_or_default());
             chars.next();
             continue;
         }
@@ -260,25 +249,19 @@ fn expand_replacement(found: &Captures<'_>, with: &str, out: &mut String) {
 
 /// Splits the text at the matches. Empty matches are ignored at either end of the text and directly after another
 /// match.
-fn split_at_matches<'a>(regex: &'a Regex, given: &'a str) -> Vec<&'a str> {
+fn split_at_matches<'a>(regex: &Pattern, given: &'a str) -> Result<Vec<&'a str>> {
     let mut parts = Vec::new();
     let mut from = 0;
-    for found in find_matches(regex, given, 0) {
-        let Some(whole) = found.get(0) else { break };
-        if whole.is_empty() && (whole.start() == from || whole.start() == given.len()) {
+    for found in regex.find_matches(given, 0, MatchDetail::Span) {
+        let span = found?.span;
+        if span.is_empty() && (span.start == from || span.start == given.len()) {
             continue;
         }
-        parts.push(&given[from..whole.start()]);
-        from = whole.end();
+        parts.push(&given[from..span.start]);
+        from = span.end;
     }
     parts.push(&given[from..]);
-    parts
-}
-
-/// Appends the text of each capture group, or the whole match if the pattern has no groups.
-fn append_groups(found: &Captures<'_>, out: &mut StringBuilder) {
-    let first = usize::from(found.len() > 1);
-    found.iter().skip(first).for_each(|part| out.append_option(part.map(|part| part.as_str())));
+    Ok(parts)
 }
 
 /// The arguments of a regular expression function as string arrays: texts, patterns and optional flags.
@@ -306,7 +289,7 @@ impl RegexArguments {
 fn regexp_like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
     let given = RegexArguments::new(args)?;
     let mut out = BooleanBuilder::with_capacity(count);
-    let mut known: Option<(&str, &str, Rc<Regex>)> = None;
+    let mut known: Option<(&str, &str, Rc<Pattern>)> = None;
     for row in 0..count {
         check_cancelled()?;
         let Some((text, pattern, flags)) = given.row(row) else {
@@ -323,7 +306,7 @@ fn regexp_like(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
                 compile_regex(pattern, flags).map_err(to_datafusion)?
             }
         };
-        out.append_value(long_search::is_match(&regex, text)?);
+        out.append_value(regex.is_match(text)?);
         known = Some((pattern, flags, regex));
     }
     Ok(Arc::new(out.finish()))
@@ -334,7 +317,7 @@ type TextListBuilder = ListBuilder<StringBuilder>;
 fn build_lists(
     args: &[ArrayRef],
     count: usize,
-    mut append_row: impl FnMut(&Regex, &str, &str, &mut TextListBuilder) -> Result<()>,
+    mut append_row: impl FnMut(&Pattern, &str, &str, &mut TextListBuilder) -> Result<()>,
 ) -> Result<ArrayRef> {
     let given = RegexArguments::new(args)?;
     let mut out = ListBuilder::new(StringBuilder::new());
@@ -360,8 +343,8 @@ fn all_matches(args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
         if let Some((text, pattern, flags)) = given.row(row) {
             let regex = compile_regex(pattern, &flags.replace('g', "")).map_err(to_datafusion)?;
             let limit = if flags.contains('g') { usize::MAX } else { 1 };
-            for found in find_matches(&regex, text, 0).take(limit) {
-                append_groups(&found, out.values().values());
+            for found in regex.find_matches(text, 0, MatchDetail::Groups).take(limit) {
+                out.values().values().extend(found?.list_results());
                 out.values().append(true);
             }
         }

@@ -1,8 +1,7 @@
 //! Translates PostgreSQL's regular expressions to the syntax of the `regex` crate, and caches the compiled patterns
 //! across rows.
 //!
-//! Back references and lookaround are rejected, because the crate does not support them. Among several alternatives,
-//! the first one that matches is used, not the longest.
+//! Back references and lookaround are rejected, because the crate does not support them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,11 +10,13 @@ use std::str::Chars;
 use model::{Result, error, fail};
 use regex::Regex;
 
+use super::pattern::Pattern;
+
 /// The number of compiled patterns that each thread caches.
 const CACHE_SIZE: usize = 4;
 
 thread_local! {
-    static REGEX_CACHE: RefCell<Vec<(String, String, Rc<Regex>)>> = const { RefCell::new(Vec::new()) };
+    static REGEX_CACHE: RefCell<Vec<(String, String, Rc<Pattern>)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Compiles `pattern` with the given flags, or returns it from the cache. The flags must not include `g`.
@@ -24,7 +25,7 @@ thread_local! {
 /// # Errors
 ///
 /// 2201B for an invalid pattern, 22023 for an unknown flag, and 0A000 for an unsupported feature.
-pub(crate) fn compile_regex(pattern: &str, flags: &str) -> Result<Rc<Regex>> {
+pub(crate) fn compile_regex(pattern: &str, flags: &str) -> Result<Rc<Pattern>> {
     REGEX_CACHE.with_borrow_mut(|known| {
         if let Some(at) =
             known.iter().position(|(known_pattern, known_flags, _)| known_pattern == pattern && known_flags == flags)
@@ -34,7 +35,7 @@ pub(crate) fn compile_regex(pattern: &str, flags: &str) -> Result<Rc<Regex>> {
             return Ok(Rc::clone(&known[0].2));
         }
         let translated = translate_pattern(pattern, flags)?;
-        let regex = Regex::new(&translated).map(Rc::new).map_err(|fault| {
+        let regex = Regex::new(&translated).map(Pattern::new).map(Rc::new).map_err(|fault| {
             let fault = fault.to_string();
             let reason = fault.rsplit("error: ").next().unwrap_or_default().trim();
             error!(InvalidRegularExpression, "invalid regular expression: {reason}")
@@ -301,7 +302,7 @@ mod tests {
             ("\u{e9}", r"\u00e9", "", true),
         ] {
             let regex = compile_regex(pattern, flags).unwrap_or_else(|fault| panic!("{pattern}: {fault}"));
-            assert_eq!(regex.is_match(text), expected, "{text:?} ~ {pattern} {flags}");
+            assert_eq!(regex.is_match(text).unwrap(), expected, "{text:?} ~ {pattern} {flags}");
         }
         for (pattern, flags) in
             [("(", ""), ("*a", ""), ("[a", ""), ("[[:foo:]]", ""), ("a\\", ""), ("a", "z"), (r"(a)\1", "")]
