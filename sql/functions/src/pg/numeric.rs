@@ -65,7 +65,7 @@ fn underflow(quotient: NumericShape) -> datafusion::error::DataFusionError {
     to_datafusion(error.with_hint(hint))
 }
 
-fn division_by_zero() -> datafusion::error::DataFusionError {
+pub(super) fn division_by_zero() -> datafusion::error::DataFusionError {
     to_datafusion(error!(DivisionByZero, "division by zero"))
 }
 

@@ -3,6 +3,7 @@
 //! an error.
 
 mod divisors;
+mod powers;
 mod scale;
 mod width_bucket;
 
@@ -72,6 +73,7 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         math(RoundingKind::Div, "div", &[]),
     ];
     functions.extend(double_functions().into_iter().map(RowFunction::udf));
+    functions.extend(power_functions().map(powers::add_numeric_variant));
     functions.extend(scale::functions());
     functions.extend(divisors::functions());
     functions.push(width_bucket::function());
@@ -225,15 +227,21 @@ fn double_functions() -> Vec<RowFunction> {
         }),
         RowFunction::new("ln", "f", PgType::FLOAT8, |_, args| Ok(Cell::Float(logarithm(float(&args[0])?)?))),
         // Where its result is unused, `logarithm` only rejects zero and negative numbers.
-        RowFunction::new("log10", "f", PgType::FLOAT8, |_, args| {
-            let number = float(&args[0])?;
-            logarithm(number)?;
-            Ok(Cell::Float(number.log10()))
-        }),
         RowFunction::new("log2", "f", PgType::FLOAT8, |_, args| {
             let number = float(&args[0])?;
             logarithm(number)?;
             Ok(Cell::Float(number.log2()))
+        }),
+    ]
+}
+
+/// Returns the functions of doubles that also have a variant for numerics.
+fn power_functions() -> [RowFunction; 3] {
+    [
+        RowFunction::new("log10", "f", PgType::FLOAT8, |_, args| {
+            let number = float(&args[0])?;
+            logarithm(number)?;
+            Ok(Cell::Float(number.log10()))
         }),
         RowFunction::new("log", "f?f", PgType::FLOAT8, |_, args| match args {
             [number] => {
@@ -257,16 +265,21 @@ fn double_functions() -> Vec<RowFunction> {
 }
 
 fn power(base: f64, exponent: f64) -> Result<Cell> {
+    check_power_domain(base, exponent, exponent.fract() == 0.0 || !exponent.is_finite())?;
+    check_finite(base.powf(exponent), &[base, exponent])
+}
+
+fn check_power_domain(base: f64, exponent: f64, is_exponent_whole: bool) -> Result<()> {
     if base == 0.0 && exponent < 0.0 {
         return Err(to_datafusion(error!(InvalidArgumentForPower, "zero raised to a negative power is undefined")));
     }
-    if base < 0.0 && exponent.fract() != 0.0 && exponent.is_finite() {
+    if base < 0.0 && !is_exponent_whole {
         return Err(to_datafusion(error!(
             InvalidArgumentForPower,
             "a negative number raised to a non-integer power yields a complex result"
         )));
     }
-    check_finite(base.powf(exponent), &[base, exponent])
+    Ok(())
 }
 
 /// Like [`f64::round_ties_even`], which is a call that cannot be vectorized unless the target has SSE 4.1.

@@ -463,7 +463,7 @@ impl Coercer<'_> {
 
     /// Converts decimal arguments to doubles, unless the function `name` accepts numerics.
     pub(super) fn decimals_to_doubles(&self, name: &str, args: Vec<Expr>) -> Vec<Expr> {
-        if accepts_numerics(name) {
+        if accepts_numerics(name) || matches!(name, "power" | "log" | "log10") && !self.context.tdengine_functions {
             return args;
         }
         let convert_decimal = |expr: Expr| match self.expr_type(&expr) {

@@ -81,7 +81,7 @@ impl TimeSteps<'_> {
 /// Splits arithmetic whose right operand is a constant integer of 32 bits.
 fn split_operation(expr: &Expr) -> Option<(&Expr, Operator, i128)> {
     let operator = match as_call(expr).map(|call| call.name()) {
-        Some("numeric_div" | "checked_divide") => Operator::Divide,
+        Some("numeric_div" | "checked_divide" | "unbounded_divide") => Operator::Divide,
         Some("numeric_add") => Operator::Plus,
         Some("numeric_sub") => Operator::Minus,
         _ => *expr.downcast_ref::<BinaryExpr>()?.op(),

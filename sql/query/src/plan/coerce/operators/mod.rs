@@ -23,7 +23,7 @@ use super::{Coercer, as_integer_literal, cast_to, distant_times, narrow_literal,
 use crate::plan::types::{ExprType, category, common_type};
 use sql_context::error::to_datafusion;
 use sql_functions::chain;
-use sql_functions::checked::{self, checked};
+use sql_functions::checked::{self, FloatOverflow};
 use sql_functions::concatenation::TEXTCAT;
 use sql_functions::pg::time::ticks::TICK_INTERVAL;
 use sql_functions::pg::time::{datetime_ops, interval_compare};
@@ -75,19 +75,6 @@ pub(super) fn put_column_first(comparison: Expr) -> Expr {
 /// Builds the expression `left op right`, without any coercion.
 pub(super) fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr { left: Box::new(left), op, right: Box::new(right) })
-}
-
-/// Builds the arithmetic `left op right` as a call that reports errors such as overflow. Uses DataFusion's plain
-/// operator if there is no such function for the operand `types`.
-fn checked_binary(left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Expr {
-    // The processor gives a sign to the NaN of `inf - inf` or `inf * 0`. Neither has an ordinary constant.
-    let is_ordinary =
-        |operand: &Expr| matches!(operand, Expr::Literal(ScalarValue::Float64(Some(value)), _) if value.is_normal());
-    let may_create_nan = types[0].is_floating() && !is_ordinary(&left) && !is_ordinary(&right);
-    match checked(op, types).or_else(|| chain::operator_function(op).filter(|_| may_create_nan)) {
-        Some(function) => call(function, vec![left, right]),
-        None => binary(left, op, right),
-    }
 }
 
 /// Returns error 42883 for an operator that does not exist for these operand types.
@@ -451,7 +438,7 @@ impl Coercer<'_> {
             }
             let types =
                 [&self.arrow_type(&left).unwrap_or(left_arrow), &self.arrow_type(&right).unwrap_or(right_arrow)];
-            return Ok(checked_binary(left, op, right, types));
+            return Ok(self.checked_binary(left, op, right, types));
         }
         let divides_doubles =
             op == Operator::Divide && self.context.double_division && !super::is_exact_divisor(&right);
@@ -462,9 +449,18 @@ impl Coercer<'_> {
             let double = ExprType::from_arrow(DataType::Float64);
             let left = self.convert(left, &ExprType::from_arrow(left_arrow), &double)?;
             let right = self.convert(right, &ExprType::from_arrow(right_arrow), &double)?;
-            return Ok(checked_binary(left, op, right, [&DataType::Float64, &DataType::Float64]));
+            return Ok(self.checked_binary(left, op, right, [&DataType::Float64, &DataType::Float64]));
         }
-        Ok(checked_binary(narrow_literal(left), op, narrow_literal(right), [&left_arrow, &right_arrow]))
+        Ok(self.checked_binary(narrow_literal(left), op, narrow_literal(right), [&left_arrow, &right_arrow]))
+    }
+
+    /// Builds the arithmetic `left op right`, as a call if it must report errors such as overflow.
+    fn checked_binary(&self, left: Expr, op: Operator, right: Expr, types: [&DataType; 2]) -> Expr {
+        let overflow = if self.context.tdengine_functions { FloatOverflow::IsInfinite } else { FloatOverflow::Fails };
+        match checked::choose_function(op, [&left, &right], types, overflow) {
+            Some(function) => call(function, vec![left, right]),
+            None => binary(left, op, right),
+        }
     }
 
     /// Builds arithmetic on exact numbers, of which at least one is a decimal.

@@ -328,6 +328,7 @@ impl<'a> EarlyAggregate<'a> {
 }
 
 /// Returns whether an expression may raise an error, which it must not do for a row that a join would have removed.
+/// The overflow of a double does not count, because it is too rare to give up the pushdown of all arithmetic.
 fn can_fail(expr: &PhysicalExprRef, schema: &Schema) -> bool {
     let has_type = |part: &PhysicalExprRef, is_wanted: fn(&DataType) -> bool| {
         part.data_type(schema).is_ok_and(|data_type| is_wanted(&data_type))
@@ -335,12 +336,12 @@ fn can_fail(expr: &PhysicalExprRef, schema: &Schema) -> bool {
     let is_double = has_type(expr, |data_type| *data_type == DataType::Float64);
     let is_safe = if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
         match call.name() {
-            "checked_divide" => call.args()[1].downcast_ref::<Literal>().is_some_and(
+            "checked_divide" | "unbounded_divide" => call.args()[1].downcast_ref::<Literal>().is_some_and(
                 |by| matches!(by.value().cast_to(&DataType::Float64), Ok(ScalarValue::Float64(Some(by))) if by != 0.0),
             ),
             name => {
                 is_double
-                    && matches!(name, "plus" | "minus" | "times" | "abs" | "float8")
+                    && (matches!(name, "plus" | "minus" | "times" | "abs" | "float8") || name.starts_with("checked_"))
                     && call.args().iter().all(|arg| has_type(arg, DataType::is_numeric))
             }
         }
