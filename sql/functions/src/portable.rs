@@ -36,7 +36,6 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
     let shared = [
         pg::jsonb_scalar(),
         pg::ordering_key(),
-        pg::json_field(),
         pg::regexp_like_function(),
         pg::text_function(),
         pg::as_nullable(),

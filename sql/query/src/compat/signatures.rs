@@ -114,7 +114,7 @@ const SIGNATURES: &[Signature] = &[
     passes_type("coalesce nvl ifnull nullif greatest least", &[Element]),
     passes_type("lag lead pg_lag pg_lead", &[Element, INT, Element]),
     passes_type("nth_value", &[Element, INT]),
-    passes_type("__json_get", &[Element, Any]),
+    passes_type("__json_get __json_non_null", &[Element, Any]),
     passes_type(AS_NULLABLE, &[Element]),
     // Others
     takes("bool_and bool_or every", &[BOOL]),

@@ -196,12 +196,13 @@ impl VisitorMut for ExprLowerer<'_, '_> {
         if self.lowering.context.tdengine_functions {
             super::json::read_fields_as_numbers(expr, self.scope);
         }
+        super::json::cast_null_fields(expr);
         self.lowering.aliases.add_reference(expr, self.scope);
 
         // Only now are the fields of `ROW(t.*)` known.
         rows::rewrite_in_subquery(expr);
         let replacement = match rows::rewrite(expr, &mut self.lowering.counter) {
-            Ok(None) => rewrite_expr(expr, self.scope),
+            Ok(None) => rewrite_expr(expr, self.scope, self.lowering.context.tdengine_functions),
             comparison => comparison,
         };
         match replacement {
@@ -214,7 +215,7 @@ impl VisitorMut for ExprLowerer<'_, '_> {
 }
 
 /// Returns the expression that replaces `expr`, or `None` if it needs no rewrite.
-fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
+fn rewrite_expr(expr: &Expr, scope: &Scope, is_tdengine: bool) -> Result<Option<Expr>> {
     use sqlparser::ast::BinaryOperator::{Eq, Gt, GtEq, Lt, LtEq};
     match expr {
         // References that lowering generated have no position, and are already unambiguous.
@@ -264,7 +265,7 @@ fn rewrite_expr(expr: &Expr, scope: &Scope) -> Result<Option<Expr>> {
         Expr::BinaryOp { left, op: op @ Eq, right } if let Some(row_id) = ctid_row_id(left) => {
             Ok(Some(build::binary(row_id.clone(), op.clone(), build::call("pg_row_id", vec![(**right).clone()]))))
         }
-        _ => Ok(super::json::lower_json_access(expr)),
+        _ => Ok(super::json::lower_json_access(expr, scope, is_tdengine)),
     }
 }
 

@@ -3,8 +3,8 @@
 //!
 //! | function | result |
 //! |---|---|
-//! | `__json_get(json, key)` | the value as JSON, or SQL NULL if it is missing or JSON null |
-//! | `__json_field(json, key)` | the value as JSON; JSON null is preserved |
+//! | `__json_get(json, key)` | the value as JSON, or SQL NULL if it is missing |
+//! | `__json_non_null(json)` | the value, or SQL NULL for a JSON null |
 //! | `__json_text(json, key)`, `__json_operand` | the value as text; a string loses its quotes |
 //! | `__json_string`, `__json_number`, `__json_bool` | the value if it has that JSON type, otherwise NULL |
 //! | `pg_json_path(json, path)`, `pg_json_path_text` | the result of `#>` and `#>>` |
@@ -39,8 +39,8 @@ use syntax::pgtype::PgType;
 /// Returns the JSON access functions, including those of the submodules.
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
-        RowFunction::new("__json_get", "ta", PgType::JSON, |call, args| {
-            extract(call, args, |value| (value != "null").then(|| value.into()))
+        RowFunction::new("__json_non_null", "t", PgType::JSON, |_, args| {
+            Ok(if text(&args[0])? == "null" { Cell::Null } else { args[0].clone() })
         }),
         RowFunction::new("__json_text", "ta", PgType::TEXT, extract_text),
         RowFunction::new("__json_operand", "ta", PgType::TEXT, extract_text),
@@ -67,14 +67,19 @@ pub(super) fn functions() -> Vec<ScalarUDF> {
         ),
     ];
     let others = rows::functions().into_iter().chain(reformat::functions()).chain([ordering::distinct_elements()]);
-    scalars.into_iter().map(RowFunction::udf).chain(paths).chain(others).collect()
+    scalars
+        .into_iter()
+        .map(RowFunction::udf)
+        .chain([json_field().as_ref().clone()])
+        .chain(paths)
+        .chain(others)
+        .collect()
 }
 
-/// Returns the function `__json_field(json, key)`, which extracts an object field or array element like `json -> key`.
-/// A JSON null stays a JSON null instead of becoming SQL NULL.
+/// Returns the function `__json_get(json, key)`, which extracts an object field or array element like `json -> key`.
 pub fn json_field() -> &'static Arc<ScalarUDF> {
     static FIELD: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        let field = RowFunction::new("__json_field", "ta", PgType::JSONB, |call, args| {
+        let field = RowFunction::new("__json_get", "ta", PgType::JSON, |call, args| {
             extract(call, args, |value| Some(value.into()))
         });
         Arc::new(field.udf())

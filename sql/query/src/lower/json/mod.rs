@@ -21,15 +21,21 @@ use syntax::build::strip_parentheses;
 /// The functions that extract a field for a comparison.
 const EXTRACTORS: [&str; 4] = ["__json_string", "__json_number", "__json_bool", "__json_operand"];
 
+/// The function that turns a JSON null into SQL's NULL.
+const NON_NULL: &str = "__json_non_null";
+
 /// Returns the replacement for a JSON field access or comparison, or `None` for other expressions. The subexpressions
 /// must be lowered already.
-pub(super) fn lower_json_access(expr: &Expr) -> Option<Expr> {
+pub(super) fn lower_json_access(expr: &Expr, scope: &Scope, is_tdengine: bool) -> Option<Expr> {
     match expr {
         Expr::BinaryOp { left, op, right } => {
             let call_operator = |name: &str| {
                 Some(build::call(name, vec![strip_parentheses(left).clone(), strip_parentheses(right).clone()]))
             };
             match op {
+                BinaryOperator::Arrow if is_tdengine || is_tag(strip_parentheses(left), scope) => {
+                    Some(build::call(NON_NULL, vec![call_operator("__json_get")?]))
+                }
                 BinaryOperator::Arrow => call_operator("__json_get"),
                 BinaryOperator::LongArrow => call_operator("__json_text"),
                 BinaryOperator::Question => call_operator("__json_has"),
@@ -48,6 +54,27 @@ pub(super) fn lower_json_access(expr: &Expr) -> Option<Expr> {
         }
         Expr::Between { expr: operand, low, .. } => with_operand(expr, extract_field(operand, choose_extractor(low))?),
         _ => None,
+    }
+}
+
+fn is_tag(column: &Expr, scope: &Scope) -> bool {
+    scope.resolve(column).is_some_and(|(_, column)| column.role == ColumnRole::Tag)
+}
+
+/// Makes a cast of `j->'key'` to a number or a boolean return NULL for a JSON null. PostgreSQL 15 fails there, but
+/// stored views and generated columns rely on it. Casts to text and to JSON have become other calls.
+pub(super) fn cast_null_fields(expr: &mut Expr) {
+    let operand = match expr {
+        Expr::Cast { expr: operand, .. } => operand.as_mut(),
+        Expr::Function(call) if function_name(call).as_deref() == Some("pg_numeric") => {
+            let FunctionArguments::List(list) = &mut call.args else { return };
+            let Some(FunctionArg::Unnamed(FunctionArgExpr::Expr(operand))) = list.args.first_mut() else { return };
+            operand
+        }
+        _ => return,
+    };
+    if super::expressions::called_name(strip_parentheses(operand)).as_deref() == Some("__json_get") {
+        *operand = build::call(NON_NULL, vec![build::take(operand)]);
     }
 }
 
@@ -90,8 +117,11 @@ fn extract_field(expr: &Expr, with: &str) -> Option<Expr> {
         Expr::Function(inner) => inner,
         _ => return None,
     };
-    (function_name(inner)? == "__json_get").then_some(())?;
-    Some(build::call(with, plain_args(inner)?.into_iter().cloned().collect()))
+    match function_name(inner)?.as_str() {
+        "__json_get" => Some(build::call(with, plain_args(inner)?.into_iter().cloned().collect())),
+        NON_NULL => extract_field(plain_args(inner)?.first()?, with),
+        _ => None,
+    }
 }
 
 /// Makes a comparison after `GROUP BY j->'key'` read that key. It would otherwise read `j`, which is not grouped.
@@ -104,14 +134,14 @@ pub(super) fn read_grouped_fields(list: &mut [SelectColumn], parts: &mut Clauses
         }
         let Expr::Function(call) = part else { return None };
         let extractor = function_name(call).filter(|name| EXTRACTORS.contains(&name.as_str()))?;
-        let field = build::call("__json_get", plain_args(call)?.into_iter().cloned().collect());
-        let key = keys.iter().find(|key| *strip_parentheses(key) == field)?;
+        let key = keys.iter().find(|key| extract_field(key, &extractor).as_ref() == Some(part))?;
 
         // The extractor needs a container, so the key becomes the only field of an object.
         let concatenate = |left, right| build::binary(left, BinaryOperator::StringConcat, right);
         let value = build::call("pg_text", vec![key.clone()]);
         let object = concatenate(concatenate(build::text(r#"{"key":"#), value), build::text("}"));
-        Some(build::call(&extractor, vec![build::call("pg_jsonb", vec![object]), build::text("key")]))
+        let cast = if is_tag(plain_args(call)?.first()?, scope) { "pg_json" } else { "pg_jsonb" };
+        Some(build::call(&extractor, vec![build::call(cast, vec![object]), build::text("key")]))
     };
     if keys.iter().any(|key| extract_field(key, "__json_get").is_some()) {
         let outputs = list.iter_mut().map(|listed| &mut listed.expr).chain(parts.output_exprs());
@@ -177,7 +207,6 @@ fn split_operators(expr: &Expr, operands: &mut Vec<Expr>, operators: &mut Vec<Bi
 /// Makes the JSON fields in an arithmetic expression numbers, as TDengine does. Its operands must be lowered already.
 pub(super) fn read_fields_as_numbers(expr: &mut Expr, scope: &Scope) {
     let Expr::BinaryOp { left, op, right } = expr else { return };
-    let is_tag = |column: &Expr| scope.resolve(column).is_some_and(|(_, column)| column.role == ColumnRole::Tag);
     for mut operand in [left.as_mut(), right.as_mut()].into_iter().filter(|_| binding_order(op) > Some(0)) {
         // A divisor has been wrapped, so that zero gives NULL.
         if super::expressions::called_name(operand).as_deref() == Some("nullif") {
@@ -187,7 +216,8 @@ pub(super) fn read_fields_as_numbers(expr: &mut Expr, scope: &Scope) {
         }
         // For a jsonb column, `-` removes an element.
         if let Some(number) = extract_field(operand, "__json_number")
-            && (*op != BinaryOperator::Minus || super::window::columns_in(&number).iter().any(is_tag))
+            && (*op != BinaryOperator::Minus
+                || super::window::columns_in(&number).iter().any(|column| is_tag(column, scope)))
         {
             *operand = number;
         }

@@ -101,7 +101,7 @@ impl Coercer<'_> {
             return Ok(comparison);
         }
 
-        // A string field equals a literal with the same text, even if that text is also valid JSON, such as '10'.
+        // In TDengine, a string field equals a literal with the same text, even if that is valid JSON, such as '10'.
         let is_quoted = |operand: &&Expr| {
             operand
                 .as_literal()
@@ -110,7 +110,8 @@ impl Coercer<'_> {
         };
         let is_string_field =
             |operand: &&Expr| matches!(operand, Expr::ScalarFunction(call) if call.name() == "__json_string");
-        let compares_strings = operands.iter().any(is_string_field) && !operands.iter().any(is_quoted);
+        let compares_strings =
+            self.context.tdengine_functions && operands.iter().any(is_string_field) && !operands.iter().any(is_quoted);
         let to_key = |operand: Expr| {
             let field = compared_field(&operand).map(|args| call(json_field(), args.to_vec()));
             Ok(Transformed::yes(build_ordering_key(field.unwrap_or(operand), &label)))
