@@ -8,6 +8,8 @@ use futures::{SinkExt, StreamExt};
 use tests::fixtures::statements::run;
 use tests::{Server, column, sqlstate, start_connected, wait_for_statement, wait_timeout};
 use tokio_postgres::Client;
+use tokio_postgres::types::private::BytesMut;
+use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 async fn start_server() -> (Server, Client) {
     let (server, admin) = start_connected().await;
@@ -185,17 +187,58 @@ async fn transaction_writes_are_buffered_until_commit() {
     client.batch_execute("ROLLBACK").await.expect("rolled back");
 }
 
+/// A parameter of any type, given in its binary format.
+#[derive(Debug)]
+struct BinaryValue(Vec<u8>);
+
+impl ToSql for BinaryValue {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn std::error::Error + Sync + Send>> {
+        out.extend_from_slice(&self.0);
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    to_sql_checked!();
+}
+
 #[tokio::test]
-async fn parameter_of_a_range_type_is_untyped_and_gets_a_warning() {
-    use tests::raw::{RawClient, bind, execute, parse, sync};
+async fn range_is_accepted_as_a_binary_parameter() {
+    let (_server, client) = start_connected().await;
+    run(
+        &client,
+        "CREATE TABLE t (at timestamptz); INSERT INTO t VALUES ('1999-01-01'), ('2000-01-01'), ('2001-01-01')",
+    )
+    .await;
+    let select = "SELECT count(*) || ' ' || $1::text FROM t WHERE at <@ $1";
+    let select = client.prepare_typed(select, &[Type::TSTZ_RANGE]).await.unwrap();
+    let epoch = [0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 0];
+    // The first byte tells whether the range is empty, which bounds are inclusive, and which are missing.
+    for (bytes, expected) in [
+        (vec![0b1], "0 empty"),
+        (vec![0b1_1000], "3 (,)"),
+        ([&[0b1_0010][..], &epoch].concat(), r#"2 ["2000-01-01 00:00:00+00",)"#),
+        ([&[0b1000][..], &epoch].concat(), r#"1 (,"2000-01-01 00:00:00+00")"#),
+        ([&[0b110][..], &epoch].concat(), "22P03"),
+        (vec![0b1, 0], "22P03"),
+    ] {
+        let outcome = client.query_one(&select, &[&BinaryValue(bytes)]).await;
+        assert_eq!(outcome.map_or_else(|error| error.code().unwrap().code().to_owned(), |row| row.get(0)), expected);
+    }
 
-    const TSTZRANGE_OID: u32 = 3910;
-    let (server, client) = start_connected().await;
-    run(&client, "CREATE TABLE periods (id int, period text)").await;
-    let insert = parse("", "INSERT INTO periods VALUES (1, $1)", &[TSTZRANGE_OID]);
-    let messages = [insert, bind("", "", &["[2026-01-01,)"]), execute("", 0), sync()];
+    let inferred = client.prepare("SELECT $1::daterange, tsrange(NULL, NULL) && $2").await.unwrap();
+    assert_eq!(inferred.params(), [Type::DATE_RANGE, Type::TS_RANGE]);
+}
 
-    let answers = RawClient::connect(server.port, "postgres").exchange(&messages.concat()).join("\n");
-    assert!(answers.contains("warning 01000 a tstzrange parameter is read as if it had no type"), "{answers}");
-    assert_eq!(column(&client, "SELECT period FROM periods").await, ["[2026-01-01,)"]);
+#[tokio::test]
+async fn enum_column_is_described_with_its_type() {
+    let (_server, client) = start_connected().await;
+    run(&client, "CREATE TYPE mood AS ENUM ('sad', 'calm'); CREATE TABLE t (m mood)").await;
+    for sql in ["SELECT m, m::text FROM t", "INSERT INTO t VALUES ('sad') RETURNING m, m::text"] {
+        let statement = client.prepare(sql).await.unwrap();
+        let types: Vec<_> = statement.columns().iter().map(|column| column.type_().name()).collect();
+        assert_eq!(types, ["mood", "text"], "{sql}");
+    }
 }

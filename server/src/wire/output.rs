@@ -142,12 +142,13 @@ impl<W: AsyncWrite + Unpin> Output<W> {
     /// Appends a RowDescription. `binary` returns whether the column at an index is in binary format.
     pub(crate) fn put_row_description(&mut self, columns: &[OutputColumn], binary: impl Fn(usize) -> bool) {
         let field = |(at, column): (usize, &OutputColumn)| {
+            let (type_oid, type_length) = column.describe_type();
             FieldDescription::new(
                 column.name.clone(),
                 column.table_oid.cast_signed(),
                 column.attnum,
-                column.pg_type.oid,
-                column.pg_type.len,
+                type_oid,
+                type_length,
                 column.typmod,
                 i16::from(binary(at)),
             )

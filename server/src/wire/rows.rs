@@ -119,7 +119,7 @@ pub(crate) fn command_tag(word: &str, rows: u64) -> String {
 
 /// Checks that the result columns still have the types that were described to the client.
 pub(crate) fn check_result_types(described: &[OutputColumn], actual: &[OutputColumn]) -> Result<()> {
-    let types = |columns: &[OutputColumn]| columns.iter().map(|column| column.pg_type.oid).collect::<Vec<_>>();
+    let types = |columns: &[OutputColumn]| columns.iter().map(OutputColumn::describe_type).collect::<Vec<_>>();
     if types(described) == types(actual) {
         return Ok(());
     }

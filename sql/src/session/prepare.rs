@@ -161,7 +161,7 @@ impl Session {
         self.reject_if_aborted(&parsed.statement)?;
         self.begin_statement(&parsed);
 
-        self.check_text(&parsed, types)?;
+        crate::commands::mistakes::check_duration_units(&mut self.context, &parsed.text)?;
 
         // A text that resembled a cached query has not been parsed. It must be parsed now if no cached plan fits.
         let mut parsed = match &parsed.statement {
@@ -226,16 +226,6 @@ impl Session {
             _ => (None, None),
         };
         Ok(PreparedStatement { parsed, parameters, columns, insert, batch, plan: PlanCell::default() })
-    }
-
-    /// Warns of the likely mistakes in the text of a statement and its declared types, or refuses them.
-    fn check_text(&mut self, parsed: &ParsedStatement, types: &[u32]) -> Result<()> {
-        crate::commands::mistakes::check_duration_units(&mut self.context, &parsed.text)?;
-        if let Some(PgType { name, .. }) = PgType::RANGES.iter().find(|range| types.contains(&range.oid)) {
-            let message = format!("a {name} parameter is read as if it had no type; for a range, write {name}($1, $2)");
-            self.context.warn("01000", &message);
-        }
-        Ok(())
     }
 
     /// Returns the parameter types and the result columns of a statement that keeps no plan.

@@ -91,7 +91,8 @@ pub fn bound_type(data_type: &DataType) -> Option<&DataType> {
     is_range.then(|| fields[0].data_type()).filter(|time| time.is_temporal() && *time == fields[2].data_type())
 }
 
-// Ranges exist only in expressions. They are not among the `SCALARS`, so no column or parameter can name them.
+// Ranges exist only in expressions. They are not among the `SCALARS`, so no column can name them. As a parameter, a
+// range is its text.
 impl PgType {
     /// `tsrange`.
     pub const TSRANGE: Self = Self { oid: 3908, name: "tsrange", len: -1, array: 3909, element: 0 };
@@ -128,10 +129,15 @@ impl PgType {
         matches!(self, Self::REGCLASS | Self::REGTYPE | Self::REGPROC | Self::REGNAMESPACE)
     }
 
+    /// Returns all types that are not arrays.
+    pub fn list_scalars() -> impl Iterator<Item = Self> {
+        Self::SCALARS.iter().copied().chain(Self::RANGES)
+    }
+
     /// Returns the scalar or array type with this OID.
     #[must_use]
     pub fn from_oid(oid: u32) -> Option<Self> {
-        let scalar = Self::SCALARS.iter().find(|pg_type| pg_type.oid == oid).copied();
+        let scalar = Self::list_scalars().find(|pg_type| pg_type.oid == oid);
         scalar.or_else(|| {
             let element = Self::SCALARS.iter().find(|pg_type| pg_type.array == oid && oid != 0)?;
             Some(Self { oid, name: array_name(element), len: -1, array: 0, element: element.oid })
@@ -177,7 +183,7 @@ impl PgType {
 
     /// Returns the type with this `typname`.
     fn from_typname(name: &str) -> Option<Self> {
-        let scalar = |name: &str| Self::SCALARS.iter().find(|pg_type| pg_type.name == name).copied();
+        let scalar = |name: &str| Self::list_scalars().find(|pg_type| pg_type.name == name);
         scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_type())
     }
 
@@ -326,8 +332,10 @@ fn array_name(element: &PgType) -> &'static str {
 pub struct OutputColumn {
     /// The column's name as PostgreSQL would report it, such as `count` or `?column?`.
     pub name: String,
-    /// The type reported to the client.
+    /// The type in whose formats the values are sent.
     pub pg_type: PgType,
+    /// The OID of the enum, if the values are its labels.
+    pub enum_oid: Option<u32>,
     /// The type modifier, or -1 if there is none.
     pub typmod: i32,
     /// The OID of the column's source table, or 0 for an expression.
@@ -347,11 +355,18 @@ impl OutputColumn {
         Self {
             name: name.to_owned(),
             pg_type,
+            enum_oid: None,
             typmod: -1,
             table_oid: 0,
             attnum: 0,
             has_literal_scale: false,
             is_unpadded: false,
         }
+    }
+
+    /// Returns the OID and the length of the type that is reported to the client.
+    #[must_use]
+    pub fn describe_type(&self) -> (u32, i16) {
+        self.enum_oid.map_or((self.pg_type.oid, self.pg_type.len), |oid| (oid, PgType::OID.len))
     }
 }

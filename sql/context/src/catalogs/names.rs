@@ -102,16 +102,11 @@ pub fn column_type(data_type: DataType) -> (PgType, i32) {
     PgType::from_column_type(data_type)
 }
 
-/// Returns the type that a column or an expression with this OID has.
-fn find_type(oid: u32) -> Option<PgType> {
-    PgType::from_oid(oid).or_else(|| PgType::RANGES.into_iter().find(|range| range.oid == oid))
-}
-
 /// Returns the SQL name of a type as PostgreSQL's `format_type(oid, typmod)` does. `typmod` encodes a length or
 /// precision. It is -1 if the type has none, and `None` if the SQL caller passed NULL.
 #[must_use]
 pub fn format_type(oid: u32, typmod: Option<i32>) -> String {
-    let Some(pg_type) = find_type(oid) else {
+    let Some(pg_type) = PgType::from_oid(oid) else {
         let pseudo = PSEUDO_TYPES.iter().find(|(_, pseudo_oid)| *pseudo_oid == oid).map(|(name, _)| quote_ident(name));
         return pseudo.unwrap_or_else(|| if oid == 0 { "-".into() } else { "???".into() });
     };
@@ -197,7 +192,7 @@ pub fn type_by_sql_name(text: &str) -> Option<PgType> {
 
 /// The names and oids of PostgreSQL's pseudo-types, such as `anyelement`. They occur in function signatures, but never
 /// as column types.
-const PSEUDO_TYPES: [(&str, u32); 12] = [
+const PSEUDO_TYPES: [(&str, u32); 14] = [
     ("trigger", 2279),
     ("event_trigger", 3838),
     ("record", 2249),
@@ -206,6 +201,8 @@ const PSEUDO_TYPES: [(&str, u32); 12] = [
     ("anyarray", 2277),
     ("anyelement", 2283),
     ("anynonarray", 2776),
+    ("anyenum", 3500),
+    ("anyrange", 3831),
     ("anycompatible", 5077),
     ("anycompatiblearray", 5078),
     ("anycompatiblenonarray", 5079),
@@ -381,7 +378,7 @@ impl OidNames for CatalogContext {
         }
         match kind {
             PgType::REGCLASS => relation_name_by_oid(self, oid),
-            PgType::REGTYPE => find_type(oid)
+            PgType::REGTYPE => PgType::from_oid(oid)
                 .map(|known| format_type(known.oid, None))
                 .or_else(|| super::pg::user_objects::format_type(self, oid)),
             PgType::REGPROC => static_rows::function(oid).map(|function| function.name.to_owned()),

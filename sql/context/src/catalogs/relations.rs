@@ -89,7 +89,7 @@ fn parse_column(text: &'static str) -> SystemColumn {
 /// Looks up a type by its `typname`. An array type has the name of its element with a leading `_`.
 #[must_use]
 pub fn type_by_typname(name: &str) -> Option<PgType> {
-    let scalar = |name: &str| PgType::SCALARS.iter().find(|pg_type| pg_type.name == name).copied();
+    let scalar = |name: &str| PgType::list_scalars().find(|pg_type| pg_type.name == name);
     scalar(name).or_else(|| scalar(name.strip_prefix('_')?)?.array_type())
 }
 

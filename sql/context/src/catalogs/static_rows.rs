@@ -18,6 +18,7 @@ const LISTS: &[(&str, &str)] = &[
     ("pg_opclass", include_str!("data/pg_opclass.tsv")),
     ("pg_operator", include_str!("data/pg_operator.tsv")),
     ("pg_proc", include_str!("data/pg_proc.tsv")),
+    ("pg_range", include_str!("data/pg_range.tsv")),
     ("pg_type", include_str!("data/pg_type.tsv")),
 ];
 

@@ -18,7 +18,7 @@ use syntax::build::{arguments, boolean, call, cast, empty_query, null, number};
 use syntax::visit::{VisitMut, VisitorMut, any_expr, any_table};
 
 /// System catalogs that are always empty, because this server has no such objects.
-const EMPTY_CATALOGS: [&str; 12] = [
+const EMPTY_CATALOGS: [&str; 11] = [
     "pg_statistic_ext",
     "pg_publication",
     "pg_publication_rel",
@@ -26,7 +26,6 @@ const EMPTY_CATALOGS: [&str; 12] = [
     "pg_inherits",
     "pg_foreign_data_wrapper",
     "pg_trigger",
-    "pg_range",
     "pg_foreign_table",
     "pg_foreign_server",
     "pg_partitioned_table",

@@ -138,11 +138,7 @@ impl Draft<'_> {
     /// Returns the query with its plan. The caller adds the types of the parameters.
     fn finish(self, plan: LogicalPlan) -> PlannedQuery {
         PlannedQuery {
-            columns: output::describe_plan(
-                &plan,
-                &self.lowered.sources,
-                self.names.names_old_char_table(&self.context),
-            ),
+            columns: output::describe_plan(&plan, &self.lowered.sources, self.names, &self.context),
             plan,
             parameters: Vec::new(),
             definitions: Arc::clone(self.names.used_definitions(&self.context)),
@@ -338,11 +334,13 @@ impl Planner {
             && frame_offsets::expose_parameters(&mut draft.lowered.query, types.known().contains(&None))?;
         let unbound_frames = has_unbound_frames.then(|| Arc::new(query.clone()));
 
-        let Draft { state, lowered, context, .. } = &draft;
+        parameters::parse_ranges(&mut draft.lowered.query, types.known());
+        let Draft { state, lowered, context, .. } = &mut draft;
         let explain = |error: model::Error| {
             unsupported::explain_unknown_name(error_position::add_position(error, query), query, context)
         };
         self.infer_parameters(state, lowered, context, &mut types, query).map_err(explain)?;
+        parameters::parse_ranges(&mut lowered.query, types.known());
         let parameters = types.finish();
         let fields = parameters.iter().enumerate().map(|(n, pg)| Some(parameter_field(n, *pg))).collect();
         let plan = self.build_logical(state, lowered, context, fields, query).map_err(explain)?;

@@ -14,6 +14,8 @@ use model::{Result, error};
 use sqlparser::ast::{Expr, Query, Value};
 
 use crate::lower::SourceColumn;
+use crate::tables::PlanContext;
+use crate::tables::names::ResolvedNames;
 use crate::tree::Tree as _;
 use sql_context::error::strip_name_suffix;
 use syntax::pgtype::{OutputColumn, PG_TYPMOD, PgType};
@@ -23,8 +25,10 @@ use syntax::visit::find_expr;
 pub(super) fn describe_plan(
     plan: &LogicalPlan,
     sources: &[Option<SourceColumn>],
-    is_unpadded: bool,
+    names: &ResolvedNames,
+    context: &PlanContext,
 ) -> Arc<[OutputColumn]> {
+    let is_unpadded = names.names_old_char_table(context);
     let describe = |(at, field): (usize, &Arc<Field>)| {
         let column = describe_column(field);
         let is_names = column.pg_type.element == PgType::TEXT.oid && collected_type(plan, at) == Some(PgType::NAME);
@@ -33,6 +37,7 @@ pub(super) fn describe_plan(
             table_oid,
             attnum,
             pg_type: PgType::NAME.array_type().filter(|_| is_names).unwrap_or(column.pg_type),
+            enum_oid: context.find_enum_oid(field),
             has_literal_scale: has_literal_scale(plan, at),
             is_unpadded,
             ..column

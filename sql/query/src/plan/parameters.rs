@@ -20,12 +20,13 @@ use sql_context::error::to_datafusion;
 use sqlparser::ast;
 
 use super::types::ExprType;
+use crate::compat::periods::is_range_constructor;
 use crate::compat::signatures::{Parameter, Signature};
 use crate::tree::{PlanTree, Tree, rewrite_expressions};
 use sql_functions::pg::{NORMALIZE_FLOAT, json_operators};
 use syntax::build::fold_ident;
 use syntax::pgtype::PgType;
-use syntax::visit::{Visit, Visitor, for_each_expr};
+use syntax::visit::{Visit, Visitor, for_each_expr, for_each_expr_mut};
 
 /// The types of `$1`, `$2`, … as far as they are known.
 pub(super) struct ParameterTypes(Vec<Option<PgType>>);
@@ -369,6 +370,12 @@ impl PlanInference<'_> {
                 self.record(last, Some(bound));
                 self.record(step, Some(PgType::INTERVAL));
             }
+            Expr::ScalarFunction(call)
+                if let [text] = call.args.as_slice()
+                    && is_range_constructor(call.name()) =>
+            {
+                self.record(text, PgType::from_name(call.name()));
+            }
             Expr::ScalarFunction(call) if let Some(signature) = Signature::find(call.name(), call.args.len()) => {
                 self.infer_shared_type(signature, &call.args)
             }
@@ -445,4 +452,18 @@ pub(super) fn remove_void_arguments(query: &ast::Query, types: &[Option<PgType>]
         _ => true,
     });
     Some(query)
+}
+
+/// Converts each parameter of a range type, whose value is text, to the range.
+pub(super) fn parse_ranges(query: &mut ast::Query, types: &[Option<PgType>]) {
+    if !types.iter().flatten().any(|pg_type| pg_type.range_bound().is_some()) {
+        return;
+    }
+    for_each_expr_mut(query, |expr| {
+        if let Some(range) = parameter_index(expr).and_then(|at| *types.get(at)?)
+            && range.range_bound().is_some()
+        {
+            *expr = syntax::build::call(range.name, vec![syntax::build::take(expr)]);
+        }
+    });
 }

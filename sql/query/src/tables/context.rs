@@ -22,6 +22,7 @@ use super::names::ResolvedNames;
 use super::table::{RelationTable, RelationTableArgs};
 use sql_context::catalogs::CatalogContext;
 use sql_context::settings::Pushdown;
+use sql_functions::pg::casts::enums;
 use syntax::pgtype::PgType;
 use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
 
@@ -437,6 +438,13 @@ impl PlanContext {
         self.postgres_chars = table.has_postgres_chars();
         self.origin = super::SqlOrigin::Old;
         self.refuses_mistakes = false;
+    }
+
+    /// Returns the OID of the enum of which `field` holds single labels, if the current database has that type.
+    pub(crate) fn find_enum_oid(&self, field: &datafusion::arrow::datatypes::Field) -> Option<u32> {
+        let enum_type = enums::decode(field.metadata().get(enums::PG_ENUM).filter(|_| field.data_type().is_string())?)?;
+        let record = self.catalog.database(&self.database)?.relations.get_by_series(&enum_type.series)?;
+        Some(sql_context::catalogs::names::relation_oid(record.suid))
     }
 
     /// Returns the settings for parsing literals.

@@ -1,7 +1,8 @@
 //! Replaces asyncpg's type introspection query with an equivalent that can be planned.
 //!
 //! asyncpg's query follows each type to its component types, using a recursive query inside a scalar subquery. In
-//! Marigraph only arrays have a component type, so a single step is enough.
+//! Marigraph only arrays and ranges have a component type, so a single step is enough. The driver knows the types of
+//! the bounds of ranges, so they need no rows.
 
 use sqlparser::ast::Query;
 
@@ -11,10 +12,10 @@ const CTE_NAME: &str = "typeinfo_tree";
 /// The SQL that runs in place of the asyncpg driver's type introspection query. It returns the same columns and types.
 const REPLACEMENT: &str = "
     SELECT t.oid, n.nspname AS ns, t.typname AS name, t.typtype AS kind, CAST(NULL AS oid) AS basetype,
-        t.typelem AS elemtype, e.typdelim AS elemdelim, CAST(NULL AS oid) AS range_subtype,
+        t.typelem AS elemtype, e.typdelim AS elemdelim, r.rngsubtype AS range_subtype,
         none.proallargtypes AS attrtypoids, none.proargnames AS attrnames, CAST(t.step AS int) AS depth,
         CAST(NULL AS text) AS basetype_name, t.typelem::regtype::text AS elemtype_name,
-        CAST(NULL AS text) AS range_subtype_name
+        r.rngsubtype::regtype::text AS range_subtype_name
     FROM (
         SELECT oid, typname, typtype, typelem, typnamespace, typlen, 0 AS step
         FROM pg_catalog.pg_type WHERE oid = any($1::oid[])
@@ -25,6 +26,7 @@ const REPLACEMENT: &str = "
     ) t
     JOIN pg_catalog.pg_namespace n ON n.oid = t.typnamespace
     LEFT JOIN pg_catalog.pg_type e ON e.oid = t.typelem AND t.typlen = -1
+    LEFT JOIN pg_catalog.pg_range r ON r.rngtypid = t.oid
     LEFT JOIN pg_catalog.pg_proc none ON false
     ORDER BY t.step DESC";
 

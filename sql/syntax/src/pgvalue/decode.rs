@@ -14,6 +14,7 @@ use super::encode::scalar_type_name;
 use super::inet::Inet;
 use super::interval::IntervalQualifier;
 use super::numeric::NumericShape;
+use super::range::RangeText;
 use super::settings::ValueSettings;
 use super::time::{PG_EPOCH_DAYS, PG_EPOCH_US};
 use crate::charset::{check_utf8, reject_nul};
@@ -435,6 +436,9 @@ fn from_binary(pg_type: PgType, bytes: &[u8]) -> Result<ScalarValue> {
             _ => return Err(invalid_binary(pg_type)),
         },
         PgType::JSON => from_json(utf8(bytes)?)?,
+        range if let Some(bound) = range.range_bound() => {
+            RangeText::decode(bound, bytes)?.ok_or_else(|| invalid_binary(pg_type))?.to_string().into()
+        }
         array if array.element != 0 => decode_array(array, bytes)?,
         vector if vector.vector_element().is_some() => decode_array(vector, bytes)?,
         _ => ScalarValue::Utf8(Some(utf8(bytes)?.to_owned())),

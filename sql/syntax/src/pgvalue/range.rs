@@ -59,6 +59,26 @@ impl RangeText {
         Ok(Self { times, is_inclusive: [trimmed.starts_with('['), trimmed.ends_with(']')], is_empty: false })
     }
 
+    /// Decodes the binary format of a range of `time_type`. Returns `None` if the bytes have another form.
+    pub(super) fn decode(time_type: PgType, bytes: &[u8]) -> Result<Option<Self>> {
+        let Some((flags, mut rest)) = bytes.split_first() else { return Ok(None) };
+        let [is_empty, includes_lower, includes_upper, lacks_lower, lacks_upper] =
+            [0, 1, 2, 3, 4].map(|bit| flags >> bit & 1 == 1);
+        let mut range = Self { is_inclusive: [includes_lower, includes_upper], is_empty, ..Self::default() };
+        let length = i32::from(time_type.len).to_be_bytes();
+        let settings = Arc::<super::ValueSettings>::default();
+        for (time, is_unbounded) in range.times.iter_mut().zip([lacks_lower, lacks_upper]) {
+            if is_empty || is_unbounded {
+                continue;
+            }
+            let split = rest.strip_prefix(&length).and_then(|rest| rest.split_at_checked(time_type.len as usize));
+            let Some((value, after)) = split else { return Ok(None) };
+            *time = super::scalar_text(&super::decode(time_type, true, value, &settings)?, &settings)?;
+            rest = after;
+        }
+        Ok(rest.is_empty().then_some(range))
+    }
+
     /// Replaces each time for which `replace` returns a text.
     #[must_use]
     pub fn map_bounds(self, replace: impl Fn(&str) -> Option<String>) -> Self {

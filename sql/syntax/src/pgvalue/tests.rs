@@ -323,7 +323,7 @@ proptest! {
         text in "[-+:./ 0-9a-zA-Z{}\",]{0,24}") {
         let settings = ValueSettings::default();
         let arrays = PgType::SCALARS.iter().filter_map(|scalar| scalar.array_type());
-        for pg_type in PgType::SCALARS.iter().copied().chain(arrays) {
+        for pg_type in PgType::list_scalars().chain(arrays) {
             let _ = decode(pg_type, true, &bytes, &settings);
             let _ = decode(pg_type, false, &bytes, &settings);
             let _ = decode(pg_type, false, text.as_bytes(), &settings);

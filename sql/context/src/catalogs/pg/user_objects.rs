@@ -14,12 +14,16 @@ use crate::catalogs::CatalogContext;
 use crate::catalogs::names::{self, quote_ident, relation_oid};
 use crate::catalogs::namespaces::display_name;
 use crate::catalogs::rows::{Cell, RowsBuilder};
-use crate::catalogs::static_rows::OWNER;
+use crate::catalogs::static_rows::{OWNER, function_oid};
 
 /// The extensions that can be created, with the versions that they report. Their functions are built in.
 pub const EXTENSIONS: [(&str, &str); 2] = [("pg_stat_statements", "1.10"), ("timescaledb", "2.17.2")];
 
 const SQL_LANGUAGE: u32 = 14;
+
+/// The columns of `pg_type` that name the functions of an enum. Drivers join them to `pg_proc`.
+const ENUM_FUNCTIONS: [(&str, &str); 4] =
+    [("typinput", "enum_in"), ("typoutput", "enum_out"), ("typreceive", "enum_recv"), ("typsend", "enum_send")];
 
 /// Returns the name of the catalog that lists a function, enum or extension, and its comment.
 #[must_use]
@@ -180,7 +184,9 @@ pub(super) fn add_rows(context: &CatalogContext, rows: &mut RowsBuilder) {
                     ("typisdefined", true.into()),
                     ("typtypmod", (-1).into()),
                 ];
-                let cells = codes.map(|(column, code)| (column, code.into())).into_iter().chain(others);
+                let functions = ENUM_FUNCTIONS.map(|(column, function)| (column, function_oid(function).into()));
+                let cells =
+                    codes.map(|(column, code)| (column, code.into())).into_iter().chain(others).chain(functions);
                 rows.add(["oid", "typname", "typnamespace", "typowner"].into_iter().zip(identity).chain(cells));
             }
             ("pg_enum", Some(Definition::Enum(labels))) => {

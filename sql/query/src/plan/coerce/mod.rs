@@ -578,6 +578,7 @@ fn inquire_about_type(coercer: &Coercer<'_>, call: &ScalarFunction) -> Option<Ex
         ("pg_typeof", [value]) => {
             let declared = coercer.declared_type(value)?;
             let oid = if declared.is_unknown() { PgType::UNKNOWN.oid } else { declared.pg.oid };
+            let oid = coercer.context.find_enum_oid(&*fields::field_of(value, coercer.schema).ok()?).unwrap_or(oid);
             let metadata = FieldMetadata::new([(PG_OID.to_owned(), PgType::REGTYPE.oid.to_string())].into());
             Some(Expr::Literal(ScalarValue::Int32(Some(oid.cast_signed())), Some(metadata)))
         }
