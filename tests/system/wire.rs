@@ -233,6 +233,15 @@ async fn range_is_accepted_as_a_binary_parameter() {
 }
 
 #[tokio::test]
+async fn infinite_timestamp_is_accepted_as_a_binary_parameter() {
+    let (_server, client) = start_connected().await;
+    run(&client, "CREATE TABLE t (at timestamptz, local timestamp)").await;
+    let [first, last] = [i64::MIN, i64::MAX].map(|micros| BinaryValue(micros.to_be_bytes().to_vec()));
+    client.execute("INSERT INTO t VALUES ($1, $2)", &[&first, &last]).await.unwrap();
+    assert_eq!(column(&client, "SELECT at || ' ' || local FROM t").await, ["-infinity infinity"]);
+}
+
+#[tokio::test]
 async fn enum_column_is_described_with_its_type() {
     let (_server, client) = start_connected().await;
     run(&client, "CREATE TYPE mood AS ENUM ('sad', 'calm'); CREATE TABLE t (m mood)").await;

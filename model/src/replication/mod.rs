@@ -189,6 +189,12 @@ impl Catalog {
         self.level.min(reported.max(crate::feature_level::OLDEST_RUNNING))
     }
 
+    /// Returns the feature level that every database can use.
+    #[must_use]
+    pub fn lowest_level(&self) -> u32 {
+        self.replication.pairs.keys().map(|database| self.database_level(*database)).fold(self.level, u32::min)
+    }
+
     /// Returns whether this cluster's id is lower or higher than that of the cluster with which `database` is
     /// replicated. `None` if the database is not replicated.
     #[must_use]

@@ -48,6 +48,7 @@ pub fn internal_functions() -> Vec<Arc<ScalarUDF>> {
         interval_compare::length_function(),
         datetime_ops::negation(),
         &concatenation::TEXTCAT,
+        &pg::MAKE_FINITE,
         &pg::NULL_FIELDS,
         &pg::nested_order::COMPARE,
         &nanos::FLOOR_TO_NANOS,

@@ -256,6 +256,7 @@ impl StatementContext {
             interval_style: settings.values().interval_style,
             checks_times: true,
             checks_tags: !settings.is_tdengine_dialect() && self.login.is_client(),
+            refuses_infinity: self.engine.plane.catalog().lowest_level() < model::feature_level::RELEASE_2_0,
         }
     }
 

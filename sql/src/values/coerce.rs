@@ -342,7 +342,10 @@ fn convert_timestamps(values: &ArrayRef, column: &Column, converter: TimestampCo
     };
     let convert = |ticks: i64| {
         if !(-infinity..infinity).contains(&ticks) {
-            fail!(DatetimeFieldOverflow, "timestamps cannot be infinite");
+            return match values.data_type() {
+                Arrow::Int64 => Err(error!(DatetimeFieldOverflow, "timestamp out of range")),
+                _ => converter.convert_infinity(ticks < 0),
+            };
         }
         converter.convert(i128::from(ticks) * i128::from(unit_nanos), has_zone)
     };

@@ -64,7 +64,7 @@ impl RowFormat {
     /// Writes a value that is not NULL, given also in PostgreSQL's text format.
     fn put_value(self, pg_type: PgType, (values, row): (&ArrayRef, usize), text: &str, output: &mut ResponseWriter) {
         match values.data_type() {
-            DataType::Timestamp(unit, _) => {
+            DataType::Timestamp(unit, _) if !text.ends_with("infinity") => {
                 output.put_json(&self.format_time(values, row, *unit).as_deref().unwrap_or(text))
             }
             DataType::Boolean => output.put_json(&values.as_boolean().value(row)),

@@ -68,7 +68,7 @@ pub use tdengine::dialect::{as_decimal, as_double, as_timestamp};
 pub use tdengine::iso8601_function;
 use tdengine::{dialect, finalizers};
 pub use time::buckets::date_keeping_bucket;
-pub use time::infinity::difference;
+pub use time::infinity::{MAKE_FINITE, difference};
 pub use time::zone_function;
 use time::{infinity, precision};
 

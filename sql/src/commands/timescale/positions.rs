@@ -13,6 +13,9 @@ use syntax::pgvalue::{instant_nanos, scalar_text};
 use crate::commands::streams::evaluate;
 use crate::statement::StatementContext;
 
+/// The earliest finite timestamp, in November of 4714 BC.
+const EARLIEST_TIME_US: i64 = -210_866_803_200_000_000;
+
 /// Returns the SQL type in which the values of a time column are compared with bounds.
 pub(super) fn bound_type(time: &Column) -> &'static str {
     match time.data_type {
@@ -33,8 +36,12 @@ pub(super) fn cast_to_bound_type(time: &Column, value: Expr) -> Result<Expr> {
 /// Returns a literal that means the same in every time zone.
 pub(super) fn format_position(time: &Column, position: i64) -> Result<String> {
     let type_name = bound_type(time);
+    if type_name == "bigint" {
+        return Ok(position.to_string());
+    }
+    // The border above a bucket at `-infinity` is earlier than any literal.
+    let position = if position == i64::MIN { position } else { position.max(EARLIEST_TIME_US) };
     let value = match type_name {
-        "bigint" => return Ok(position.to_string()),
         "timestamp" => ScalarValue::TimestampMicrosecond(Some(position), None),
         _ => ScalarValue::TimestampMicrosecond(Some(position), Some("UTC".into())),
     };

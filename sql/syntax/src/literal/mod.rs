@@ -47,6 +47,8 @@ pub struct LiteralContext {
     pub checks_times: bool,
     /// Whether the tags that a row gives are compared with those of its child table.
     pub checks_tags: bool,
+    /// Whether the timestamps of plain tables cannot be infinite yet, because an older version must read them.
+    pub refuses_infinity: bool,
 }
 
 impl LiteralContext {
@@ -60,6 +62,7 @@ impl LiteralContext {
             interval_style: IntervalStyle::Postgres,
             checks_times: false,
             checks_tags: false,
+            refuses_infinity: false,
         }
     }
 }

@@ -52,6 +52,21 @@ impl TimestampConverter<'_> {
         ticks.filter(|ticks| !matches!(*ticks, i64::MIN | i64::MAX)).ok_or_else(overflow)
     }
 
+    /// Returns the stored value of `infinity` or `-infinity`.
+    ///
+    /// # Errors
+    ///
+    /// 22008 for the timestamp type of time series, and 55000 while an older version must read the value.
+    pub fn convert_infinity(self, is_negative: bool) -> Result<i64> {
+        if self.data_type == DataType::Timestamp {
+            return Err(error!(DatetimeFieldOverflow, "timestamps cannot be infinite"));
+        }
+        if self.context.refuses_infinity {
+            return Err(model::feature_level::upgrade_required("has no infinite timestamps"));
+        }
+        Ok(if is_negative { i64::MIN } else { i64::MAX })
+    }
+
     /// Converts an instant that is given in ticks of `unit`.
     pub(super) fn convert_ticks(self, ticks: i64, unit: Precision) -> Result<i64> {
         self.convert(i128::from(ticks) * i128::from(unit.nanos_per_tick()), true)
@@ -60,6 +75,9 @@ impl TimestampConverter<'_> {
     /// Parses a timestamp. A column without a time zone ignores a zone in the text, as in PostgreSQL.
     pub(super) fn parse(self, text: &str) -> Result<i64> {
         let trimmed = text.trim_ascii();
+        if let Some(is_negative) = crate::pgvalue::parse_infinity(trimmed) {
+            return self.convert_infinity(is_negative);
+        }
         let unit = self.data_type.precision(self.precision);
         if trimmed.parse::<i64>().is_ok() {
             return self.convert_ticks(parse_non_key_timestamp(text, self.precision, self.context)?, self.precision);
@@ -80,6 +98,9 @@ impl TimestampConverter<'_> {
 
     /// Decodes a value in the binary format of the column's type.
     pub(super) fn decode(self, bytes: &[u8]) -> Result<i64> {
+        if let Ok(micros @ (i64::MIN | i64::MAX)) = bytes.try_into().map(i64::from_be_bytes) {
+            return self.convert_infinity(micros < 0);
+        }
         self.convert(i128::from(super::binary::timestamp(bytes, Precision::Micro)?) * 1000, self.has_zone())
     }
 
@@ -308,6 +329,19 @@ mod tests {
 
     fn millis(text: &str) -> std::result::Result<i64, String> {
         read(text, Precision::Milli, TimeZone::UTC)
+    }
+
+    #[test]
+    fn infinity_waits_for_the_upgrade() {
+        let context = LiteralContext { refuses_infinity: true, ..LiteralContext::new(TimeZone::UTC, 0) };
+        let converter = TimestampConverter {
+            data_type: DataType::TimestampTz(None),
+            precision: Precision::Micro,
+            context: &context,
+        };
+        for outcome in [converter.parse("-infinity"), converter.decode(&i64::MAX.to_be_bytes())] {
+            assert_eq!(outcome.unwrap_err().state().code(), "55000");
+        }
     }
 
     #[test]

@@ -8,11 +8,11 @@ use arrow::compute::kernels::numeric::sub;
 use arrow::datatypes::{DataType, Date32Type, Field, FieldRef, Int32Type, Int64Type, TimeUnit};
 use datafusion::common::{Result, plan_err};
 use datafusion::error::DataFusionError;
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{ScalarUDF, TypeSignature};
 use model::error;
 
 use super::{is_infinite, per_second, to_local, to_utc};
-use crate::pg::batch_function::BatchFunction;
+use crate::pg::batch_function::{BatchFunction, plain_field};
 use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::TimeZone;
@@ -110,6 +110,29 @@ pub(crate) fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             arrow_cast(&arrow::compute::cast(&finite, array.data_type())?)
         }
     }
+}
+
+/// Replaces each infinite date or timestamp with a time so distant that it sorts alike, and to which an offset can be
+/// added.
+pub static MAKE_FINITE: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+    let returns = |fields: &[FieldRef]| plain_field(fields[0].data_type().clone());
+    Arc::new(BatchFunction::immutable("pg_make_finite", TypeSignature::Any(1), returns, |_, args, _, _| {
+        make_finite(&args[0])
+    }))
+});
+
+fn make_finite(times: &ArrayRef) -> Result<ArrayRef> {
+    const DISTANT_DAYS: i64 = 100_000 * 365;
+    // Nanoseconds end after 292 years.
+    const DISTANT_NANOS: i64 = 280 * 365 * DAY_S * 1_000_000_000;
+    let (infinity, distant) = match times.data_type() {
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => (i64::MAX, DISTANT_NANOS),
+        DataType::Timestamp(unit, _) => (i64::MAX, DISTANT_DAYS * DAY_S * per_second(*unit)),
+        _ => (i32::MAX.into(), DISTANT_DAYS),
+    };
+    let replace = |ticks: i64| if (-infinity..infinity).contains(&ticks) { ticks } else { distant * ticks.signum() };
+    let ticks: Int64Array = crate::to_numbers::<Int64Type>(times)?.unary(replace);
+    Ok(arrow::compute::cast(&ticks, times.data_type())?)
 }
 
 /// Returns the function that subtracts two timestamps of the same type and rejects infinite operands.

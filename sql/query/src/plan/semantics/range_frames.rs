@@ -13,9 +13,10 @@ use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Window, WindowFrameBound, WindowFrameUnits, cast};
 use model::types::interval::length_nanos;
 
-use crate::plan::scans::all_nodes;
+use crate::plan::scans::{all_nodes, all_tables, reads_stored_table};
 use crate::tree::rewrite_expressions;
 use crate::tree::{PlanTree, Tree};
+use sql_functions::pg::MAKE_FINITE;
 use sql_functions::pg::time::interval_compare::length_function;
 
 /// Converts the keys of the RANGE frames in a plan that has not been analyzed yet.
@@ -26,9 +27,11 @@ pub(crate) fn convert_keys(plan: LogicalPlan) -> Result<LogicalPlan> {
     plan.rewrite_nodes_up(|node| {
         let LogicalPlan::Window(window) = &node else { return Ok(Transformed::no(node)) };
         let input = Arc::clone(&window.input);
+        // Only time series never hold an infinite time. Their scans can then still supply the order.
+        let may_be_infinite = !reads_stored_table(&input) || !all_tables(&input, |table| !table.is_plain());
         let convert = |mut part: Expr| {
             let Expr::WindowFunction(call) = &mut part else { return Ok(Transformed::no(part)) };
-            let is_changed = convert_key(&mut call.params, input.schema())?;
+            let is_changed = convert_key(&mut call.params, input.schema(), may_be_infinite)?;
             Ok(Transformed::new_transformed(part, is_changed))
         };
         let converted = rewrite_expressions(node, has_range_frame, |expr| expr.transform_up(convert))?;
@@ -47,7 +50,7 @@ fn has_range_frame(expr: &Expr) -> bool {
 }
 
 /// Returns whether the window was changed.
-fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<bool> {
+fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema, may_be_infinite: bool) -> Result<bool> {
     let Some(key) = window.order_by.first_mut().map(|sort| &mut sort.expr) else { return Ok(false) };
     let frame = &mut window.window_frame;
     let key_type = key.get_type(schema)?;
@@ -74,6 +77,11 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
         return Ok(true);
     }
 
+    let is_replaced = may_be_infinite && matches!(key_type, DataType::Date32 | DataType::Timestamp(..));
+    if is_replaced {
+        *key = MAKE_FINITE.call(vec![key.clone()]);
+    }
+
     // Widen the key to a type that holds the offsets without rounding or overflow.
     let offset_scales = offsets.iter().filter_map(|offset| offset.split_once('.')?.1.len().try_into().ok());
     let numeric = |scale: i8| DataType::Decimal256(DECIMAL256_MAX_PRECISION, offset_scales.fold(scale, i8::max));
@@ -92,7 +100,7 @@ fn convert_key(window: &mut WindowFunctionParams, schema: &DFSchema) -> Result<b
             DataType::Timestamp(TimeUnit::Microsecond, zone)
         }
         other if other.is_integer() => numeric(0),
-        _ => return Ok(false),
+        _ => return Ok(is_replaced),
     };
     *key = cast(key.clone(), exact_type);
     Ok(true)
