@@ -44,7 +44,9 @@ impl Workload {
         let mut workload = Self { state: seed * 3 + first as u64, streams: Vec::new() };
         for (at, (start, interval)) in WINDOWS.iter().enumerate().skip(first).step_by(3) {
             let key = workload.pick(&["tbname", "site", "floor", "kind", "upper(site)"]);
-            let value = workload.pick(&["sum(v)", "avg(v)", "max(v) - min(v)", "count(DISTINCT v)", "max(ts)"]);
+            // A target stores an average as a double, which lacks the last digits of the numeric.
+            let value =
+                workload.pick(&["sum(v)", "round(avg(v), 9)", "max(v) - min(v)", "count(DISTINCT v)", "max(ts)"]);
             let filter = workload.pick(&["", "", "WHERE v > 20 OR kind = 0", "WHERE floor <> 1"]);
             let having = workload.pick(&["", "", "HAVING count(*) > 1"]);
             let groups =
