@@ -185,7 +185,7 @@ pub struct PlanContext {
     pub origin: super::SqlOrigin,
     /// Whether `functions = 'tdengine'` is set, so that functions that both systems have behave as in TDengine.
     pub tdengine_functions: bool,
-    /// Whether sums and averages have TDengine's types in any dialect.
+    /// Whether sums, averages and powers have TDengine's types in any dialect.
     pub has_tdengine_totals: bool,
     /// Whether `results = 'tdengine'` is set, so that a query returns TDengine's rows where they differ from
     /// PostgreSQL's.

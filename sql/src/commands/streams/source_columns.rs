@@ -156,9 +156,10 @@ async fn derive_target(
     let columns = stream.target.columns.iter().chain(&stream.target.tags);
     for (column, at) in columns.zip(shape.columns.iter().chain(&shape.tags)) {
         let stored = column.data_type;
-        let new_type = choose_type(&planned, &totals, *at, &shape, source)?;
+        let typed = totals.choose_plan(*at);
+        let new_type = choose_type(typed, *at, &shape, source)?;
         if matches!(new_type, DataType::Array(_)) {
-            let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
+            let name = sql_context::catalogs::names::format_type(typed.columns[*at].pg_type.oid, Some(-1));
             let cast = format!("CAST({} AS {name})", syntax::parser::quote_if_needed(&column.name));
             if stream.database.views.get(&definition.name).is_some_and(|view| !view.query.contains(&cast)) {
                 fail!(DatatypeMismatch, "column \"{}\" would need type {new_type}", column.name);
@@ -169,7 +170,7 @@ async fn derive_target(
     }
     check_stored_values(&*session.engine.plane, &stream.database, &stream.target, &target).await?;
     if definition.kind == StreamKind::View {
-        let words: Vec<_> = shape.columns.iter().map(|at| Total::encode(totals.get_mark(*at))).collect();
+        let words: Vec<_> = shape.columns.iter().map(|at| Total::encode(totals.find_mark(*at))).collect();
         definition.query.annotate(Annotation::Totals, words.join(" "));
     }
     record_types(&mut definition.query, source);

@@ -52,10 +52,11 @@ impl TargetSchema {
         let totals = Totals::find(context, &shape.select, &planned).await;
         let mut table = Relation::new(name, RelationKind::Super);
         for at in shape.columns.iter().chain(&shape.tags) {
-            let data_type = match choose_type(&planned, &totals, *at, shape, &source.table)? {
+            let typed = totals.choose_plan(*at);
+            let data_type = match choose_type(typed, *at, shape, &source.table)? {
                 storable if storable.feature_level().is_none() => storable,
                 _ if create.kind == StreamKind::View && shape.columns[1..].contains(at) => {
-                    let name = sql_context::catalogs::names::format_type(planned.columns[*at].pg_type.oid, Some(-1));
+                    let name = sql_context::catalogs::names::format_type(typed.columns[*at].pg_type.oid, Some(-1));
                     values[*at] = format!("CAST({} AS {name})", values[*at]);
                     DataType::Text
                 }
@@ -93,7 +94,7 @@ impl TargetSchema {
         });
         let order = describe_order(create, &source.planned).unwrap_or_default();
         let view = format!("SELECT {} FROM {}{order}", items.collect::<Vec<_>>().join(", "), quote_if_needed(name));
-        let totals = stored.into_iter().enumerate().filter_map(|(at, name)| Some((name, totals.get_mark(at)?)));
+        let totals = stored.into_iter().enumerate().filter_map(|(at, name)| Some((name, totals.find_mark(at)?)));
         Ok(Self { view, totals: totals.collect(), table })
     }
 
@@ -208,7 +209,6 @@ fn declare_tags(context: &StatementContext, create: &CreateStream, tags: &mut [C
 
 pub(super) fn choose_type(
     planned: &PlannedQuery,
-    totals: &Totals,
     at: usize,
     shape: &QueryShape,
     source: &Relation,
@@ -218,7 +218,7 @@ pub(super) fn choose_type(
         .and_then(|name| source.column(&name).or(source.tag(&name)))
         .map(|column| column.data_type);
     // Texts get no length, so that the source's can be raised.
-    if let Some(data_type) = totals.get_type(at).or(copied.filter(|data_type| !data_type.is_text())) {
+    if let Some(data_type) = copied.filter(|data_type| !data_type.is_text()) {
         return Ok(data_type);
     }
     let output = &planned.columns[at];

@@ -463,7 +463,9 @@ impl Coercer<'_> {
 
     /// Converts decimal arguments to doubles, unless the function `name` accepts numerics.
     pub(super) fn decimals_to_doubles(&self, name: &str, args: Vec<Expr>) -> Vec<Expr> {
-        if accepts_numerics(name) || matches!(name, "power" | "log" | "log10") && !self.context.tdengine_functions {
+        let is_exact = matches!(name, "power" | "log" | "log10")
+            && !(self.context.tdengine_functions || self.context.has_tdengine_totals);
+        if accepts_numerics(name) || is_exact {
             return args;
         }
         let convert_decimal = |expr: Expr| match self.expr_type(&expr) {
