@@ -9,7 +9,7 @@ use datafusion::logical_expr::expr::{Placeholder, ScalarFunction};
 use datafusion::logical_expr::{Cast, Expr, case, lit};
 use model::error;
 
-use super::distant_times::{has_nanos, is_distant, is_in_nanos};
+use super::distant_times::{has_nanos, holds_nanos, is_distant, is_in_nanos};
 use super::lists::varies_by_row;
 use super::operators::call;
 use super::string_types::find_named_type;
@@ -111,7 +111,10 @@ impl Coercer<'_> {
             }));
         }
         if let (DataType::List(_), DataType::List(_)) = (&from.arrow, &to.arrow) {
-            return Ok(cast_array(cast, &from, &to));
+            return Ok(match find_type_with_nanos(self, &cast.expr, &to.arrow) {
+                Some(arrow) => cast_array(Cast::new(cast.expr, arrow.clone()), &from, &ExprType { arrow, ..to }),
+                None => cast_array(cast, &from, &to),
+            });
         }
         if to.arrow.is_integer() && self.has_coarser_ticks(&cast.expr) {
             let tick_type = self.tick_type(&cast.expr, from.arrow);
@@ -138,7 +141,7 @@ impl Coercer<'_> {
             || converts_interval
             || rounds_twice(&from.arrow, &to.arrow)
         {
-            return Ok(convert_keeping_nanos(self, *cast.expr, to.pg, to.arrow));
+            return Ok(convert_keeping_digits(self, *cast.expr, to.pg, to.arrow));
         }
         Ok(self.cast_temporal(Cast { expr: cast.expr, field: cast.field }))
     }
@@ -422,19 +425,23 @@ fn parameter_field(id: &str, to: &ExprType) -> Field {
 
 /// Returns the type to which `value` is cast in place of `target`, if it can have nanoseconds that its database keeps.
 fn find_type_with_nanos(coercer: &Coercer<'_>, value: &Expr, target: &DataType) -> Option<DataType> {
-    let DataType::Timestamp(TimeUnit::Microsecond, zone) = target else { return None };
+    let DataType::Timestamp(TimeUnit::Microsecond, zone) = base_type(target) else { return None };
     let is_nano = coercer.context.precision() == model::Precision::Nano;
-    let stores_nanos = |column| coercer.schema.data_type(column).is_ok_and(has_nanos);
-    let keeps_nanos = match coercer.arrow_type(value)? {
+    let stores_nanos = |column| coercer.schema.data_type(column).is_ok_and(holds_nanos);
+    let keeps_nanos = match base_type(&coercer.arrow_type(value)?) {
         text if text.is_string() => is_nano && !is_distant(value, coercer.context),
         time => has_nanos(&time) && (is_nano || value.column_refs().into_iter().any(stores_nanos)),
     };
-    keeps_nanos.then(|| DataType::Timestamp(TimeUnit::Nanosecond, zone.clone()))
+    keeps_nanos.then(|| with_element_type(target, &DataType::Timestamp(TimeUnit::Nanosecond, zone)))
 }
 
-fn convert_keeping_nanos(coercer: &Coercer<'_>, value: Expr, pg: PgType, target: DataType) -> Expr {
-    let target = find_type_with_nanos(coercer, &value, &target).unwrap_or(target);
-    conversion(value, pg, target)
+/// Converts a value to `target`, or to a finer variant of it that keeps nanoseconds, or the decimals of numerics.
+fn convert_keeping_digits(coercer: &Coercer<'_>, value: Expr, pg: PgType, target: DataType) -> Expr {
+    let finer = match base_type(&target) == PgType::NUMERIC.arrow() && target.is_nested() {
+        true => Some(with_element_type(&target, &NumericShape::VARIABLE.arrow())),
+        false => find_type_with_nanos(coercer, &value, &target),
+    };
+    conversion(value, pg, finer.unwrap_or(target))
 }
 
 /// Coerces a cast that has already become a call. Its parameter may since have been bound to a time with nanoseconds,
@@ -443,7 +450,7 @@ pub(super) fn coerce_conversion(coercer: &Coercer<'_>, mut call: ScalarFunction)
     let Ok(DataType::Timestamp(unit, zone)) = call.func.return_type(&[]) else { return Expr::ScalarFunction(call) };
     let is_text = coercer.arrow_type(&call.args[0]).is_some_and(|given| given.is_string());
     let target = DataType::Timestamp(if is_text { unit.min(TimeUnit::Microsecond) } else { unit }, zone);
-    convert_keeping_nanos(coercer, call.args.swap_remove(0), PgType::from_arrow(&target), target)
+    convert_keeping_digits(coercer, call.args.swap_remove(0), PgType::from_arrow(&target), target)
 }
 
 /// Rounds a time with nanoseconds to microseconds. A text is parsed in that unit, because it may be a distant time.
