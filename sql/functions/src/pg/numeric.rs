@@ -136,10 +136,7 @@ impl NumericOperator {
         match self.operator {
             Operator::Plus => aligned().and_then(|(a, b)| a.checked_add(b).ok_or_else(overflow)),
             Operator::Minus => aligned().and_then(|(a, b)| a.checked_sub(b).ok_or_else(overflow)),
-            Operator::Multiply => {
-                let product = left.0.checked_mul(right.0).ok_or_else(overflow)?;
-                numeric::rescale_value(product, left.1.scale + right.1.scale, to.scale).ok_or_else(overflow)
-            }
+            Operator::Multiply => multiply(left, right, to).ok_or_else(overflow),
             _ if right.0 == i256::ZERO => Err(division_by_zero()),
             Operator::Modulo => aligned().and_then(|(a, b)| a.checked_rem(b).ok_or_else(overflow)),
             _ => match quotient(left, right, to)? {
@@ -148,6 +145,16 @@ impl NumericOperator {
             },
         }
     }
+}
+
+/// Returns the product of two numerics at the scale of `to`. It may exceed 256 bits before it is rounded.
+fn multiply(left: (i256, NumericShape), right: (i256, NumericShape), to: NumericShape) -> Option<i256> {
+    let scale = left.1.scale + right.1.scale;
+    let Some(product) = left.0.checked_mul(right.0) else {
+        let excess = BigInt::from(10).pow(scale.checked_sub(to.scale)?.into());
+        return from_big_integer(&divide_big_integers(to_big_integer(left.0) * to_big_integer(right.0), &excess));
+    };
+    numeric::rescale_value(product, scale, to.scale)
 }
 
 /// Divides two numerics, rounds the quotient to as many digits as PostgreSQL would, and returns it at the scale of
