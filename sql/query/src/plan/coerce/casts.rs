@@ -467,7 +467,7 @@ pub(super) fn cast_to_micros(coercer: &Coercer<'_>, time: Expr) -> Expr {
     }
 }
 
-fn is_cast(expr: &Expr) -> bool {
+pub(super) fn is_cast(expr: &Expr) -> bool {
     matches!(expr, Expr::Cast(_)) || matches!(expr, Expr::ScalarFunction(call) if is_conversion(&call.func))
 }
 

@@ -651,14 +651,19 @@ fn coerce_number_literal(value: ScalarValue, metadata: Option<FieldMetadata>) ->
 
 /// Returns whether `expr` is a division, a remainder or a cast, before or after coercion.
 pub(super) fn is_division_or_cast(expr: &Expr) -> bool {
+    is_division(expr) || casts::is_cast(expr)
+}
+
+/// Returns whether `expr` is a division or a remainder, before or after coercion.
+pub(super) fn is_division(expr: &Expr) -> bool {
     let divides = |op| matches!(op, Operator::Divide | Operator::Modulo);
     match expr {
         Expr::BinaryExpr(binary) => divides(binary.op),
         Expr::ScalarFunction(call) => {
             let steps = chain::steps_of(call).unwrap_or_else(|| vec![Arc::clone(&call.func)]);
-            is_conversion(&call.func) || steps.iter().filter_map(|step| operators::operator_of(step)).any(divides)
+            steps.iter().filter_map(|step| operators::operator_of(step)).any(divides)
         }
-        other => matches!(other, Expr::Cast(_)),
+        _ => false,
     }
 }
 
