@@ -288,8 +288,8 @@ fn oid_cast_functions() -> Vec<RowFunction> {
         RowFunction::new("to_regclass", "t", PgType::REGCLASS, |call, args| {
             Ok(names::resolve_relation_oid(call.context()?, text(&args[0])?).into())
         }),
-        RowFunction::new("to_regtype", "t", PgType::REGTYPE, |_, args| {
-            Ok(names::type_by_sql_name(text(&args[0])?).map(|pg_type| pg_type.oid).into())
+        RowFunction::new("to_regtype", "t", PgType::REGTYPE, |call, args| {
+            Ok(call.context()?.oid(PgType::REGTYPE, text(&args[0])?).ok().into())
         }),
         RowFunction::new("to_regnamespace", "t", PgType::REGNAMESPACE, |call, args| {
             Ok(call.context()?.oid(PgType::REGNAMESPACE, text(&args[0])?).ok().into())
