@@ -66,8 +66,8 @@ pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> 
     Ok(bound?.data)
 }
 
-/// Removes the marks that [`replace_with_values`] has put on bigints. DataFusion would tell such a literal from an equal
-/// one.
+/// Removes the marks that [`replace_with_values`] has put on bigints. DataFusion would tell such a literal from an
+/// equal one.
 pub(super) fn remove_type_marks(plan: LogicalPlan) -> Result<LogicalPlan> {
     let is_marked = |part: &Expr| matches!(part, Expr::Literal(_, Some(metadata)) if metadata.is_empty());
     let remove_mark = |part: Expr| match part {
