@@ -355,7 +355,9 @@ impl ArrayReader<'_> {
 /// Builds a list from values that may themselves be lists. NULLs take the type of the other values.
 fn build_list(values: Vec<ScalarValue>, element: PgType) -> Result<ScalarValue> {
     let nested = values.iter().find(|value| matches!(value, ScalarValue::List(_))).map(ScalarValue::data_type);
-    let data_type = nested.or_else(|| finer_numeric_type(&values)).unwrap_or_else(|| element.arrow());
+    let with_nanos = values.iter().find(|value| matches!(value, ScalarValue::TimestampNanosecond(..)));
+    let finer = || with_nanos.map(ScalarValue::data_type).or_else(|| finer_numeric_type(&values));
+    let data_type = nested.or_else(finer).unwrap_or_else(|| element.arrow());
     let typed = values.into_iter().map(|value| match value {
         ScalarValue::Null => ScalarValue::try_from(&data_type).map_err(Error::internal),
         value if value.data_type() == data_type => Ok(value),

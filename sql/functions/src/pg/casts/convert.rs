@@ -8,7 +8,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, ListArray, StructArray};
 use arrow::compute::{CastOptions, cast, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef, Float32Type, Float64Type, Int64Type, TimeUnit, i256};
-use datafusion::common::utils::list_ndims;
+use datafusion::common::utils::{base_type, list_ndims};
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::expr::ScalarFunction;
@@ -162,7 +162,7 @@ impl Conversion {
             None => Ok(none.clone()),
             Some(text) => {
                 let mut value = decode(self.to, false, text.as_bytes(), &settings).map_err(to_datafusion)?;
-                if matches!(self.arrow, DataType::Timestamp(TimeUnit::Microsecond, _)) {
+                if matches!(base_type(&self.arrow), DataType::Timestamp(TimeUnit::Microsecond, _)) {
                     round_to_micros(&mut value);
                 }
                 if list_ndims(&value.data_type()) > list_ndims(&self.arrow) {

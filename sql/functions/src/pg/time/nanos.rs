@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, ListArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Int64Type, TimeUnit};
+use datafusion::common::utils::base_type;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ScalarUDF, TypeSignature};
 use model::error;
@@ -47,7 +48,7 @@ pub static EXACT_NANOS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 /// Rounds a timestamp to microseconds.
 pub static ROUND_TO_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     define_function("pg_round_to_micros", micros_field, |_, args, _, result| {
-        convert_times(&args[0], result, |nanos| Ok(round_nanos(nanos, 6) / 1000))
+        convert_times(&args[0], result, to_nearest_micros)
     })
 });
 
@@ -65,6 +66,10 @@ pub static EXACT_MICROS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     })
 });
 
+fn to_nearest_micros(nanos: i128) -> Result<i128> {
+    Ok(round_nanos(nanos, 6) / 1000)
+}
+
 fn to_whole_micros(nanos: i128) -> Result<i128> {
     if nanos % 1000 == 0 {
         return Ok(nanos / 1000);
@@ -75,8 +80,15 @@ fn to_whole_micros(nanos: i128) -> Result<i128> {
     Err(to_datafusion(error.with_hint(hint)))
 }
 
-/// Rounds a time with nanoseconds to microseconds, as INSERT does.
+/// Rounds a time with nanoseconds to microseconds, as INSERT does. In an array, it rounds each.
 pub fn round_to_micros(value: &mut ScalarValue) {
+    if let ScalarValue::List(lists) = value
+        && matches!(base_type(lists.data_type()), DataType::Timestamp(TimeUnit::Nanosecond, _))
+        && let Ok(result) = plain_field(lists.data_type().clone()).and_then(|field| micros_field(&[field]))
+        && let Ok(rounded) = convert_times(&(Arc::clone(lists) as ArrayRef), &result, to_nearest_micros)
+    {
+        *lists = Arc::new(rounded.as_list().clone());
+    }
     if let ScalarValue::TimestampNanosecond(Some(nanos), zone) = value {
         let micros = if is_infinite(*nanos) { *nanos } else { (round_nanos(i128::from(*nanos), 6) / 1000) as i64 };
         *value = ScalarValue::TimestampMicrosecond(Some(micros), zone.take());

@@ -36,7 +36,7 @@ pub(super) fn is_in_nanos(coercer: &Coercer<'_>, time: &Expr) -> bool {
 }
 
 /// Returns whether a type is a timestamp with nanoseconds, or an array of them.
-pub(super) fn holds_nanos(data_type: &DataType) -> bool {
+pub(in crate::plan) fn holds_nanos(data_type: &DataType) -> bool {
     has_nanos(data_type) || data_type.is_nested() && has_nanos(&base_type(data_type))
 }
 

@@ -35,7 +35,7 @@ use model::{Result, SqlState};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
-use super::coerce::distant_times::is_distant_value;
+use super::coerce::distant_times::{holds_nanos, is_distant_value};
 use super::compiled::{CompiledExpressions, is_shareable};
 use super::latest::has_narrowed_scan;
 use super::rules::spills::Strategy;
@@ -174,6 +174,7 @@ impl PlanTemplate {
         let keeps_nanos = self.planned.context.precision() == model::Precision::Nano;
         let needs_coercion = |value: &ScalarValue| match value {
             ScalarValue::TimestampNanosecond(_, zone) => !keeps_nanos || zone.is_none(),
+            ScalarValue::List(list) => holds_nanos(&list.value_type()),
             _ => keeps_nanos && value.data_type().is_temporal() && is_distant_value(value, &self.planned.context),
         };
         if values.iter().any(needs_coercion) {
