@@ -22,7 +22,7 @@ use syntax::literal::normalize_nan;
 /// No finite double overflows by the addition of a smaller number.
 const HARMLESS_ADDEND_MAX: f64 = 1e290;
 
-/// What happens if the result of finite floats is too large.
+/// The outcome of an operation on finite floats whose result is too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FloatOverflow {
     /// It fails with 22003, as in PostgreSQL.

@@ -130,7 +130,8 @@ impl AggregateUDFImpl for Sum {
         match args.expr_fields[0].data_type() {
             input if !self.has_custom_accumulator(input) => self.builtin().inner().accumulator(args),
             input if args.is_distinct => {
-                let (function, input) = (self.clone(), input.clone());
+                let function = self.clone();
+                let input = input.clone();
                 Ok(Box::new(DistinctAccumulator::new(move || function.new_accumulator(&input))))
             }
             input => self.new_accumulator(input),

@@ -68,7 +68,10 @@ pub(super) fn replace_with_values(plan: LogicalPlan, values: &[ScalarValue]) -> 
 
 /// Removes the marks that [`replace_with_values`] has put on bigints. DataFusion would tell such a literal from an
 /// equal one.
-pub(super) fn remove_type_marks(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn remove_type_marks(plan: LogicalPlan, values: &[ScalarValue]) -> Result<LogicalPlan> {
+    if !values.iter().any(|value| matches!(value, ScalarValue::Int64(_))) {
+        return Ok(plan);
+    }
     let is_marked = |part: &Expr| matches!(part, Expr::Literal(_, Some(metadata)) if metadata.is_empty());
     let remove_mark = |part: Expr| match part {
         Expr::Literal(value, Some(metadata)) if metadata.is_empty() => Ok(Transformed::yes(Expr::Literal(value, None))),

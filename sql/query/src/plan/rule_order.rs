@@ -81,7 +81,8 @@ pub(super) fn complete_typed_plan(
 /// Replaces the parameters of a plan with their values, and coerces it again. That changes no SQL type. But only a
 /// value tells the scale of a numeric, whether a time has nanoseconds, and the keys that a scan can look up.
 pub(super) fn bind_values(plan: LogicalPlan, values: &[ScalarValue], context: &PlanContext) -> Result<LogicalPlan> {
-    parameters::remove_type_marks(coerce_with_references(parameters::replace_with_values(plan, values)?, context)?)
+    let plan = coerce_with_references(parameters::replace_with_values(plan, values)?, context)?;
+    parameters::remove_type_marks(plan, values)
 }
 
 /// Coerces a plan repeatedly, until its outer references have the types of their columns. Each round settles one more

@@ -14,7 +14,9 @@ use num_bigint::BigInt;
 use num_integer::Integer;
 
 use crate::invoke_on_arrays;
-use crate::pg::numeric::{division_by_zero, from_unscaled, overflow, to_big_integer, to_unscaled};
+use crate::pg::numeric::{
+    divide_big_integers, division_by_zero, from_big_integer, from_unscaled, overflow, to_big_integer, to_unscaled,
+};
 use crate::pg::scalar::RowFunction;
 use sql_context::memory::query_context::check_cancelled;
 use syntax::pgvalue::numeric::{self, NumericShape};
@@ -201,9 +203,8 @@ fn take_logarithm(base: &Operand, number: &Operand) -> Result<i256> {
 /// many decimals, or `operand_scale`.
 fn round_result([numerator, denominator]: [BigInt; 2], operand_scale: u8) -> Result<i256> {
     let divide = |scale: u8| {
-        // Division truncates towards zero, so this rounds halves away from it.
-        let doubled = &numerator * BigInt::from(10).pow(scale.into()) * 2_i32 / &denominator;
-        i256::from_string(&(&doubled - &doubled / 2_i32).to_string()).ok_or_else(overflow)
+        let scaled = &numerator * BigInt::from(10).pow(scale.into());
+        from_big_integer(&divide_big_integers(scaled, &denominator)).ok_or_else(overflow)
     };
     let scale_max = result_shape().scale;
     let leading_zeros = scale_max.saturating_sub(numeric::count_digits(divide(scale_max)?));

@@ -20,7 +20,7 @@ pub(crate) struct Pattern {
     ambiguous: OnceCell<Option<Subpattern>>,
 }
 
-/// What a search must find out about each match.
+/// The detail that a search must return for each match.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MatchDetail {
     Span,

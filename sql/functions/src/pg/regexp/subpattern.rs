@@ -27,7 +27,7 @@ pub(super) struct Subpattern {
     structure: Structure,
 }
 
-/// How the groups lie within a [`Subpattern`].
+/// The arrangement of the groups within a [`Subpattern`].
 enum Structure {
     WithoutGroups,
     Group(usize, Box<Subpattern>),
@@ -37,7 +37,7 @@ enum Structure {
     Repetitions(Box<Subpattern>, Option<u32>),
 }
 
-/// What a part of a pattern contains.
+/// A summary of the contents of one part of a pattern.
 #[derive(Clone, Copy, Default)]
 struct Traits {
     /// The first preference. A part has none if it has no choice.
