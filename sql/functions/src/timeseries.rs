@@ -20,6 +20,7 @@ use super::aggregate::twa::{decode_points, window_averages};
 use super::to_numbers;
 use crate::pg::batch_function::{BatchFunction, plain_field};
 use crate::pg::scalar::Call;
+use crate::pg::time::infinity::check_finite;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
 
@@ -36,6 +37,7 @@ pub fn scalar_functions() -> Vec<ScalarUDF> {
         |fields: &[FieldRef]| require_time_unit(fields[0].data_type()).and(plain_field(DataType::Float64));
     vec![
         BatchFunction::immutable("__spread", TypeSignature::VariadicAny, spread_field, |_, arrays, _, _| {
+            arrays.iter().try_for_each(check_finite)?;
             Ok(Arc::new(subtract_to_doubles(&arrays[1], &arrays[0])?))
         }),
         BatchFunction::immutable("__elapsed", TypeSignature::VariadicAny, elapsed_field, compute_elapsed),

@@ -30,6 +30,7 @@ use datafusion::logical_expr::{
 use model::{TimeRange, error};
 
 use super::grid::{IntervalWindows, parse_duration_ticks};
+use super::pg::time::infinity::check_finite;
 use super::to_numbers;
 use sql_context::error::to_datafusion;
 use syntax::pgvalue::unit_nanos;
@@ -166,6 +167,7 @@ impl ScalarUDFImpl for TimeWindowFunction {
             return Ok(ColumnarValue::Array(cast(&ticks, first.data_type())?));
         }
         if self.kind == TimeWindowKind::ToTicks {
+            check_finite(&args.args[1].to_array(1)?)?;
             return args.args[1].cast_to(first.data_type(), None)?.cast_to(&DataType::Int64, None);
         }
         if self.kind == TimeWindowKind::FromTicks {

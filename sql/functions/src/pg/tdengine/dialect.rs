@@ -13,6 +13,7 @@ use model::Precision;
 use crate::cast_markers;
 use crate::pg::batch_function::BatchFunction;
 use crate::pg::scalar::{Call, Cell, RowFunction, bool, float, int, text};
+use crate::pg::time::infinity::check_finite;
 use crate::to_numbers;
 use syntax::pgtype::PgType;
 
@@ -157,6 +158,7 @@ fn parse_leading_numbers<T: std::str::FromStr + Default, A: FromIterator<Option<
 }
 
 fn to_doubles(values: &ArrayRef) -> Result<Float64Array> {
+    check_finite(values)?;
     if values.data_type().is_string() { parse_leading_numbers::<f64, _>(values) } else { to_numbers(values) }
 }
 
@@ -164,6 +166,7 @@ fn to_doubles(values: &ArrayRef) -> Result<Float64Array> {
 /// fraction and wraps around on overflow: for -128 to 127, 130 becomes -126. The size of the range must be a power of
 /// two.
 fn wrap_to_range(args: &[ArrayRef]) -> Result<ArrayRef> {
+    check_finite(&args[0])?;
     let integers: Int64Array = match args[0].data_type() {
         data_type if data_type.is_string() => {
             let wide: Vec<Option<i128>> = parse_leading_numbers(&args[0])?;

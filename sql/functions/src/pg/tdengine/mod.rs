@@ -16,6 +16,7 @@ use datafusion::logical_expr::ScalarUDF;
 
 use super::batch_function::{BatchFunction, is_text, parse_texts, result_field};
 use super::scalar::{Call, Cell, RowFunction, int, text};
+use super::time::infinity::{check_finite, require_finite};
 use super::time::{to_datetime, to_local, to_timestamps};
 use crate::grid::IntervalWindows;
 use sql_context::catalogs::relations::field;
@@ -27,7 +28,7 @@ use syntax::pgvalue::TimeZone;
 pub(super) fn functions() -> Vec<ScalarUDF> {
     let scalars = vec![
         RowFunction::new("to_unixtimestamp", "z?i", PgType::INT8, |_, args| {
-            Ok((int(&args[0])?.div_euclid(1000)).into())
+            Ok(require_finite(int(&args[0])?)?.div_euclid(1000).into())
         }),
         RowFunction::new("weekday", "k", PgType::INT8, |call, args| {
             Ok(local_date(call, &args[0])?.weekday().num_days_from_monday().into())
@@ -254,6 +255,7 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
 /// Implements `timediff(a, b[, unit])`, which returns `a - b` as a whole number of `unit`. The default unit is the
 /// precision of the timestamp `a` (ms, µs or ns).
 fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
+    args.iter().try_for_each(check_finite)?;
     let a = to_timestamps(call, &args[0])?;
     let b = to_timestamps(call, &args[1])?;
     let tick = 1_000_000_000 / a.per_second;
@@ -273,6 +275,7 @@ fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef
 /// Implements `timetruncate(ts, unit[, use_current_timezone = 1])`. Weeks start on Thursday, the weekday of the Unix
 /// epoch.
 fn timetruncate(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef) -> Result<ArrayRef> {
+    check_finite(&args[0])?;
     let moments = to_timestamps(call, &args[0])?;
     let Some(unit) = args.get(1).map(unit_nanos).transpose()?.flatten() else {
         return exec_err!("timetruncate() requires a timestamp and a unit");

@@ -33,6 +33,22 @@ pub(crate) fn subtraction_error(what: &str) -> DataFusionError {
     to_datafusion(error!(DatetimeFieldOverflow, "cannot subtract infinite {what}"))
 }
 
+/// Fails with 22008 if `values` has an infinite timestamp, which is no number of ticks.
+pub(crate) fn check_finite(values: &ArrayRef) -> Result<()> {
+    if !matches!(values.data_type(), DataType::Timestamp(..)) {
+        return Ok(());
+    }
+    crate::to_numbers::<Int64Type>(values)?.iter().flatten().try_for_each(|ticks| require_finite(ticks).map(drop))
+}
+
+/// Returns the ticks of a timestamp, or fails with 22008 if it is infinite.
+pub(crate) fn require_finite(ticks: i64) -> Result<i64> {
+    if is_infinite(ticks) {
+        return Err(to_datafusion(error!(DatetimeFieldOverflow, "an infinite timestamp is not allowed here")));
+    }
+    Ok(ticks)
+}
+
 /// Converts each date to the timestamp of its midnight, with `per_second` units per second. An infinite date becomes an
 /// infinite timestamp.
 pub(crate) fn dates_to_ticks(dates: &ArrayRef, per_second: i64) -> Result<Int64Array> {
@@ -123,10 +139,9 @@ pub static MAKE_FINITE: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 
 fn make_finite(times: &ArrayRef) -> Result<ArrayRef> {
     const DISTANT_DAYS: i64 = 100_000 * 365;
-    // Nanoseconds end after 292 years.
-    const DISTANT_NANOS: i64 = 280 * 365 * DAY_S * 1_000_000_000;
     let (infinity, distant) = match times.data_type() {
-        DataType::Timestamp(TimeUnit::Nanosecond, _) => (i64::MAX, DISTANT_NANOS),
+        // Nanoseconds end after 292 years, so none of them is distant enough.
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => return check_finite(times).map(|()| Arc::clone(times)),
         DataType::Timestamp(unit, _) => (i64::MAX, DISTANT_DAYS * DAY_S * per_second(*unit)),
         _ => (i32::MAX.into(), DISTANT_DAYS),
     };

@@ -116,13 +116,17 @@ impl Coercer<'_> {
                 None => cast_array(cast, &from, &to),
             });
         }
-        if to.arrow.is_integer() && self.has_coarser_ticks(&cast.expr) {
-            let tick_type = self.tick_type(&cast.expr, from.arrow);
-            return Ok(conversion(to_ticks(*cast.expr, &tick_type), to.pg, to.arrow));
-        }
-        if to.arrow.is_integer() && has_nanos(&from.arrow) && (is_cast(&cast.expr) || !varies_by_row(&cast.expr)) {
-            // The number has the unit of the type that was named, whichever digits the time has.
-            return Ok(cast_to(call(&FLOOR_TO_MICROS, vec![*cast.expr]), to.arrow));
+        if let DataType::Timestamp(unit, zone) = &from.arrow
+            && to.arrow.is_integer()
+        {
+            // After a cast, the number has the unit of the type that was named, whichever digits the time has.
+            let (time, unit) = match *cast.expr {
+                time if has_nanos(&from.arrow) && (is_cast(&time) || !varies_by_row(&time)) => {
+                    (call(&FLOOR_TO_MICROS, vec![time]), TimeUnit::Microsecond)
+                }
+                time => (time.clone(), self.tick_unit(&time, *unit)),
+            };
+            return Ok(conversion(to_ticks(time, &DataType::Timestamp(unit, zone.clone())), to.pg, to.arrow));
         }
 
         // Arrow's casts differ from PostgreSQL's in the following cases, so they use our own conversion.
@@ -190,7 +194,8 @@ impl Coercer<'_> {
             && let Some(DataType::Timestamp(TimeUnit::Microsecond, zone)) = self.arrow_type(time)
             && self.context.precision().unit() != TimeUnit::Microsecond
         {
-            *time = cast_to(std::mem::take(time), DataType::Timestamp(self.context.precision().unit(), zone));
+            let tick_type = DataType::Timestamp(self.context.precision().unit(), zone);
+            *time = cast_keeping_infinity(self, std::mem::take(time), tick_type);
         }
         self.cast_to_tick_unit(call.func.name(), &mut call.args);
 
@@ -244,7 +249,10 @@ impl Coercer<'_> {
         let local = matches!(to, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Time64(_));
         if local && let Some(DataType::Timestamp(_, Some(zone))) = &from {
             let session_zone = self.context.timezone.arrow_name();
-            if matches!(to, DataType::Timestamp(..)) || may_be_infinite(&cast.expr) || zone.as_ref() != session_zone {
+            if matches!(to, DataType::Timestamp(..))
+                || is_computed_or_infinite(&cast.expr)
+                || zone.as_ref() != session_zone
+            {
                 // A plain cast would only drop the zone, and leave the time in UTC.
                 return cast_time(self, self.at_session_zone(*cast.expr), to);
             }
@@ -482,9 +490,10 @@ fn cast_time(coercer: &Coercer<'_>, time: Expr, target: DataType) -> Expr {
 
 /// Casts a date or timestamp to another date or time type, preserving `infinity`.
 pub(super) fn cast_keeping_infinity(coercer: &Coercer<'_>, expr: Expr, to: DataType) -> Expr {
-    let is_column = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..));
-    let is_stored_date = is_column && coercer.arrow_type(&expr) == Some(DataType::Date32);
-    if is_stored_date || may_be_infinite(&expr) {
+    // Scans recognize Arrow's cast between timestamps. It keeps infinity unless the unit changes, as for a time series.
+    let is_date_column = matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..))
+        && coercer.arrow_type(&expr) == Some(DataType::Date32);
+    if is_date_column || !matches!(to, DataType::Timestamp(..)) || is_computed_or_infinite(&expr) {
         conversion(expr, PgType::from_arrow(&to), to)
     } else {
         cast_to(expr, to)
@@ -538,9 +547,8 @@ fn is_empty_array(array: &Expr) -> bool {
     }
 }
 
-/// Returns whether a date or timestamp may be `infinity`, which Arrow's casts do not support. It takes every column for
-/// a timestamp column, which never holds that value.
-fn may_be_infinite(expr: &Expr) -> bool {
+/// Returns whether a date or timestamp is neither a column, nor a parameter, nor a finite literal.
+fn is_computed_or_infinite(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_) => false,
         Expr::Literal(value, _) => matches!(

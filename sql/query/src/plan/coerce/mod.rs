@@ -322,9 +322,7 @@ impl Coercer<'_> {
                 Expr::Not(inner) => Transformed::yes(Expr::Not(Box::new(self.coerce_to_boolean(*inner, "NOT")?))),
                 Expr::Negative(inner) => Transformed::yes(self.coerce_negation(*inner)?),
                 Expr::Literal(value, metadata) => coerce_number_literal(value, metadata),
-                Expr::Cast(cast) => {
-                    Transformed::yes(self.keep_infinity(self.coerce_cast(casts::coerce_name_cast(self, cast)?)?))
-                }
+                Expr::Cast(cast) => Transformed::yes(self.coerce_cast(casts::coerce_name_cast(self, cast)?)?),
                 Expr::ScalarFunction(call) if call.name() == INTEGER_ARGUMENT => {
                     Transformed::yes(self.check_integer_argument(call)?)
                 }
@@ -368,19 +366,6 @@ impl Coercer<'_> {
             |expr| bindings::coerce_binding(self, expr),
             |expr| bindings::avoid_copies(self, expr, coerce_parent),
         )
-    }
-
-    /// Replaces Arrow's cast of a timestamp to a date or a time of day, which fails for an infinite one.
-    fn keep_infinity(&self, expr: Expr) -> Expr {
-        match expr {
-            Expr::Cast(Cast { expr: time, field })
-                if matches!(field.data_type(), DataType::Date32 | DataType::Time64(_))
-                    && matches!(self.arrow_type(&time), Some(DataType::Timestamp(..))) =>
-            {
-                sql_functions::pg::conversion(*time, PgType::from_arrow(field.data_type()), field.data_type().clone())
-            }
-            other => other,
-        }
     }
 
     fn check_integer_argument(&self, mut call: ScalarFunction) -> Result<Expr> {

@@ -9,6 +9,8 @@ use model::Precision;
 use super::Coercer;
 use crate::tables::layout::TABLE_OID;
 use sql_context::catalogs::names::relation_oid;
+use sql_functions::pg::conversion;
+use syntax::pgtype::PgType;
 use syntax::pgvalue::unit_nanos;
 
 /// Added before a time in microseconds is rounded down to milliseconds, this rounds it up.
@@ -67,7 +69,7 @@ impl Coercer<'_> {
             if matches!(time, Expr::ScalarFunction(call) if call.name() == "__query_start") {
                 *time = std::mem::take(time) + lit(ScalarValue::new_interval_mdn(0, 0, ALMOST_A_MILLISECOND_NS));
             }
-            *time = super::cast_to(std::mem::take(time), tick_type);
+            *time = conversion(std::mem::take(time), PgType::from_arrow(&tick_type), tick_type);
         }
     }
 

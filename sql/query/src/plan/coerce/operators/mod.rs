@@ -30,6 +30,7 @@ use sql_functions::pg::time::{datetime_ops, interval_compare};
 use sql_functions::pg::{
     difference, json_operators, number_negation, numeric, ordering_key, regexp_like_function, text_function,
 };
+use sql_functions::window::to_ticks;
 use syntax::pgtype::PgType;
 
 /// Returns the operator that `function` implements, if it is one of our operator functions.
@@ -357,9 +358,14 @@ impl Coercer<'_> {
         Ok(binary(left, op, right))
     }
 
-    fn typed_arithmetic(&self, left: (Expr, ExprType), op: Operator, right: (Expr, ExprType)) -> Result<Expr> {
-        let (left, left_type) = (self.to_signed(left.0, &left.1), left.1);
-        let (mut right, right_type) = (self.to_signed(right.0, &right.1), right.1);
+    fn typed_arithmetic(
+        &self,
+        (left, left_type): (Expr, ExprType),
+        op: Operator,
+        (right, right_type): (Expr, ExprType),
+    ) -> Result<Expr> {
+        let left = self.to_signed(left, &left_type);
+        let mut right = self.to_signed(right, &right_type);
         if matches!(left_type.arrow, DataType::Date32 | DataType::Timestamp(..)) {
             right = super::mistakes::accept_whole_numeric(self, right)?;
         }
@@ -398,8 +404,7 @@ impl Coercer<'_> {
                 } else {
                     DataType::Timestamp(self.context.precision().unit(), zone.clone())
                 };
-                let ticks = |expr| cast_to(cast_to(expr, time.clone()), DataType::Int64);
-                return Ok(binary(ticks(left), op, ticks(right)));
+                return Ok(binary(to_ticks(left, &time), op, to_ticks(right, &time)));
             }
             return Ok(call(difference(), vec![left, right]));
         }
