@@ -105,6 +105,31 @@ async fn composite_keys_and_hypertables_are_restored() {
 }
 
 #[tokio::test]
+async fn the_totals_of_a_rollup_stay_numerics() {
+    let database = ClientDatabase::marigraph("").await;
+    let days = "CREATE MATERIALIZED VIEW days AS \
+        SELECT g, _wstart AS day, sum(v) AS total, count(*) AS n, avg(v) AS mean FROM s PARTITION BY g INTERVAL(1d)";
+    for sql in [
+        "CREATE STABLE s (ts TIMESTAMP, v BIGINT) TAGS (g INT)",
+        "INSERT INTO c USING s TAGS (1) VALUES (today(), 8) (today() + 1s, 9) (today() + 2s, 0)",
+        days,
+    ] {
+        database.query(sql);
+    }
+    let restored = ClientDatabase::marigraph("").await;
+    restored.run_script(&database.dump(&[]));
+    for copy in [&database, &restored] {
+        let totals = copy.query("SELECT g, round(total / n, 2), mean, pg_typeof(mean) FROM days");
+        assert_eq!(totals, "1|5.67|5.666666666666667|numeric\n");
+    }
+
+    // The casts of the restored view do not keep another rollup from reading it.
+    restored.query(days);
+    restored.query("CREATE MATERIALIZED VIEW weeks AS SELECT _wstart, sum(total) AS total FROM days INTERVAL(1w)");
+    assert_eq!(restored.query("SELECT total FROM weeks"), "17\n");
+}
+
+#[tokio::test]
 async fn an_aggregate_is_restored_with_its_border_and_its_zone() {
     let database = ClientDatabase::marigraph("").await;
     for sql in [

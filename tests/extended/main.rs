@@ -81,6 +81,7 @@ mod soak;
 mod spilling;
 mod stages;
 mod stored_mistakes;
+mod stored_types;
 mod streams;
 mod switchover;
 mod tenants;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Relation;
 use super::namespace::SearchPath;
 use super::property::{Property, properties};
+use super::{Column, Relation};
 use crate::ColumnId;
 use crate::catalog::relations::RelationGroup;
 use crate::catalog::{Database, View};
@@ -198,13 +198,18 @@ impl Relation {
         self.enum_columns().find(|(id, _)| *id == column).map(|(_, enum_type)| enum_type)
     }
 
-    /// Returns the columns that hold sums or averages of integers.
+    /// Returns the mark of a column that is read as a numeric.
     #[must_use]
-    pub fn list_totals(&self) -> Vec<(ColumnId, Total)> {
-        let words = self.stream().and_then(|stream| stream.query.annotation::<String>(Annotation::Totals));
-        let annotated = words.iter().flat_map(|words| words.split(' ')).zip(&self.columns);
-        let annotated = annotated.filter_map(|(word, column)| Some((column.id, Total::decode(word)?)));
-        properties!(self, Total).copied().chain(annotated).collect()
+    pub fn total_of(&self, column: &Column) -> Option<Total> {
+        // Releases before 2.0 have also marked arrays and numerics, which keep their types.
+        if !column.data_type.is_integer() && !column.data_type.is_float() {
+            return None;
+        }
+        let find_annotated = || {
+            let words: String = self.stream()?.query.annotation(Annotation::Totals)?;
+            Total::decode(words.split(' ').zip(&self.columns).find(|(_, other)| other.id == column.id)?.0)
+        };
+        properties!(self, Total).find(|(id, _)| *id == column.id).map(|(_, total)| *total).or_else(find_annotated)
     }
 
     /// Returns the dialect of a function or materialized view. One of version 1.0.0 has none, and follows the session.

@@ -39,7 +39,6 @@ pub struct TableLayout {
 impl TableLayout {
     fn new(relation: &Relation, precision: Precision) -> Self {
         let oid = table_oid(relation.suid);
-        let totals = relation.list_totals();
         let mut fields = Vec::new();
         let mut outputs = Vec::new();
         for column in &relation.columns {
@@ -49,8 +48,8 @@ impl TableLayout {
             field.metadata_mut().extend(
                 relation.enum_of(column.id).map(|enum_type| (enums::PG_ENUM.to_owned(), enums::encode(enum_type))),
             );
-            if let Some((_, total)) = totals.iter().find(|(id, _)| *id == column.id) {
-                field.metadata_mut().insert(TOTAL.to_owned(), Total::encode(Some(*total)));
+            if let Some(total) = relation.total_of(column) {
+                field.metadata_mut().insert(TOTAL.to_owned(), Total::encode(Some(total)));
             }
             fields.push(field);
             outputs.push(Output::Column(column.id));

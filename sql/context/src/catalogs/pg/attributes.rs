@@ -43,7 +43,8 @@ impl Attribute {
     }
 
     fn from_column(context: &CatalogContext, table: &Relation, column: &Column) -> Self {
-        let bare = Self::new(&column.name, names::column_type(column.data_type), !column.nullable);
+        let read_type = table.total_of(column).map_or(names::column_type(column.data_type), |_| (PgType::NUMERIC, -1));
+        let bare = Self::new(&column.name, read_type, !column.nullable);
         let generated = table.generated_columns().find(|generated| generated.column == column.id);
         let enum_record = table
             .enum_of(column.id)

@@ -1,11 +1,15 @@
 //! Prints the definitions of constraints, indexes and views, as `pg_get_constraintdef` and its siblings return them.
 
 use model::catalog::View;
-use model::schema::Relation;
 use model::schema::property::{Deferral, Index, IndexKey, ReferentialAction};
+use model::schema::{Column, Relation};
 use model::{ColumnId, Result, error};
-use syntax::parser::to_standard_quotes;
+use sqlparser::ast::{Expr, SelectItem, SetExpr};
+use syntax::build::fold_ident;
+use syntax::parser::{parse_expression, parse_statement, to_standard_quotes};
+use syntax::statement::{ParserOptions, Statement};
 
+use super::dump;
 use super::expressions::{format_expression, format_index_key};
 use crate::catalogs::CatalogContext;
 use crate::catalogs::names::{find_column, quote_ident};
@@ -98,9 +102,33 @@ pub(crate) fn index_columns(index: &Index) -> impl Iterator<Item = IndexKey> {
 
 /// Formats the query of a view. It ends with a semicolon, because pg_dump removes the last character.
 pub fn format_view(context: &CatalogContext, view: &View) -> String {
-    let query = to_standard_quotes(&display_view(context, view));
+    let with_casts = dump::is_dumping(context).then(|| cast_totals(context, view)).flatten();
+    let query = to_standard_quotes(&display_view(context, with_casts.as_ref().unwrap_or(view)));
     let comment_end = if query.lines().last().is_some_and(|line| line.contains("--")) { "\n" } else { "" };
     format!(" {query}{comment_end};")
+}
+
+/// Makes the view of a stream cast its totals, because a dump has neither the stream nor its marks. Returns `None` for
+/// other views.
+fn cast_totals(context: &CatalogContext, view: &View) -> Option<View> {
+    let target = context.current_database()?.materialized_table(&view.name)?;
+    let Statement::Query(mut query) = parse_statement(&view.query, &ParserOptions::default()).ok()? else {
+        return None;
+    };
+    let SetExpr::Select(select) = &mut *query.body else { return None };
+    for item in &mut select.projection {
+        let (name, alias) = match item {
+            SelectItem::UnnamedExpr(Expr::Identifier(name)) => (name.clone(), name.clone()),
+            SelectItem::ExprWithAlias { expr: Expr::Identifier(name), alias } => (name.clone(), alias.clone()),
+            _ => continue,
+        };
+        let is_total = |column: &&Column| column.name == fold_ident(&name) && target.total_of(column).is_some();
+        let Some(column) = target.columns.iter().find(is_total) else { continue };
+        // The text of a double has all its digits, whereas a cast keeps 15.
+        let casts = if column.data_type.is_float() { "::text::numeric" } else { "::numeric" };
+        *item = SelectItem::ExprWithAlias { expr: parse_expression(&format!("({name}){casts}")).ok()?, alias };
+    }
+    Some(View { query: query.to_string(), ..view.clone() })
 }
 
 fn format_included(table: &Relation, index: &Index) -> String {

@@ -42,10 +42,8 @@ pub(in crate::plan) fn read_as_numerics(plan: LogicalPlan, context: &PlanContext
     plan.rewrite_nodes_up(convert_scan).data()
 }
 
-/// Releases before 2.0 have also marked arrays and numerics, which keep their types.
 fn find_total(field: &Field) -> Option<Total> {
-    let is_converted = field.data_type().is_integer() || field.data_type().is_floating();
-    Total::decode(field.metadata().get(TOTAL).filter(|_| is_converted)?)
+    Total::decode(field.metadata().get(TOTAL)?)
 }
 
 fn to_numeric(column: Expr, field: &Field, total: Total) -> Expr {
