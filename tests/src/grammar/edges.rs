@@ -1,5 +1,5 @@
-//! Generates queries on extreme integers, NULL arrays and large inputs, and conditions that guard an operand that can
-//! fail.
+//! Generates queries on extreme integers, infinite times, NULL arrays, JSON nulls and large inputs, and conditions that
+//! guard an operand that can fail.
 
 use super::{Grammar, Query};
 
@@ -7,10 +7,12 @@ use super::{Grammar, Query};
 #[must_use]
 pub fn generate_edge_case(seed: u64) -> Query {
     let mut grammar = Grammar::new(seed);
-    let sql = match grammar.below(4) {
+    let sql = match grammar.below(6) {
         0 => grammar.extreme_arithmetic(),
         1 => grammar.extreme_total(),
         2 => grammar.array_query(),
+        3 => grammar.infinite_time_query(),
+        4 => grammar.json_null_query(),
         _ => grammar.guarded_query(),
     };
     Query { sql, is_ordered: false, is_tdengine: false }
@@ -60,9 +62,9 @@ impl Grammar {
             ("OVER (ORDER BY k ROWS 1 PRECEDING)", ""),
             ("OVER (ORDER BY k ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW)", ""),
         ]);
-        // PostgreSQL's sum of bigints is a numeric.
-        let (function, result) = self.pick(&[("sum", "bigint"), ("avg", "float8")]);
-        format!("SELECT ({function}(a) {over})::{result} FROM {} {group}", self.extreme_integers(5))
+        // An average can have other trailing zeros than in PostgreSQL.
+        let total = self.pick(&["sum(a) $ / 2 * 2 = sum(a) $", "sum(a) $", "trim_scale(avg(a) $)"]).replace('$', over);
+        format!("SELECT 'exactly ' || ({total}) FROM {} {group}", self.extreme_integers(5))
     }
 
     fn array_query(&mut self) -> String {
@@ -74,6 +76,37 @@ impl Grammar {
         };
         let table = self.value_table(&ARRAYS, "int[]", 4);
         self.query_with_condition(&table, &condition)
+    }
+
+    fn infinite_time_query(&mut self) -> String {
+        const TIMES: [&str; 5] = ["NULL", "'infinity'", "'-infinity'", "'2024-03-10 02:30'", "'2024-11-03'"];
+        let type_name = self.pick(&["timestamptz", "timestamp", "date"]);
+        let table = self.value_table(&TIMES, type_name, 4);
+        let value = self.pick(&[
+            "a::date",
+            "a::timestamp",
+            "a::timestamptz < b::date",
+            "a + interval '1 month'",
+            "greatest(a, b)",
+            "isfinite(a)",
+            "date_trunc('day', a)",
+            "a AT TIME ZONE 'Asia/Tokyo'",
+            "to_json(a)",
+            "a::timestamptz <@ tstzrange(b, NULL)",
+            "max(a) OVER (ORDER BY k)",
+            "count(*) OVER (ORDER BY a RANGE BETWEEN interval '1 year' PRECEDING AND interval '1 day' FOLLOWING)",
+        ]);
+        format!("SELECT k, {value} FROM {table}")
+    }
+
+    fn json_null_query(&mut self) -> String {
+        const DOCUMENTS: [&str; 6] =
+            ["NULL", "'null'", "'[null]'", r#"'{"n": null}'"#, r#"'{"n": 1}'"#, r#"'{"n": {"n": null}}'"#];
+        let table = self.value_table(&DOCUMENTS, "jsonb", 4);
+        let part = self.pick(&["a", "(a->'n')", "(a->0)", "(a->'n'->'n')", "(a#>'{n,n}')"]);
+        let test =
+            self.pick(&["IS NULL", "= 'null'", "= b", "< b->'n'", "IS DISTINCT FROM b->'n'", "#>> '{}' IS NULL"]);
+        self.query_with_condition(&table, &format!("{part} {test}"))
     }
 
     fn guarded_query(&mut self) -> String {

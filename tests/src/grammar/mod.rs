@@ -70,7 +70,7 @@ struct Grammar {
     alias_count: usize,
     is_ordered: bool,
     /// The type and the value of each parameter, if parameters replace literals.
-    parameters: Option<Vec<(types::Type, &'static str)>>,
+    parameters: Option<Vec<(&'static str, &'static str)>>,
 }
 
 impl Grammar {

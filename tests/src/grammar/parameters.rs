@@ -29,14 +29,14 @@ pub fn generate_with_parameters(seed: u64) -> Statement {
         statement.bare_sql += text;
         statement.cast_sql += text;
         let Some(index) = parts.next().and_then(|index| index.parse::<usize>().ok()) else { break };
-        let (value_type, value) = parameters[index];
+        let (type_name, value) = parameters[index];
         if !used.contains(&index) {
             used.push(index);
             statement.values.push(value);
         }
         let number = 1 + used.iter().take_while(|other| **other != index).count();
         statement.bare_sql += &format!("${number}");
-        statement.cast_sql += &format!("${number}::{}", value_type.name());
+        statement.cast_sql += &format!("${number}::{type_name}");
     }
     statement
 }
@@ -45,10 +45,27 @@ impl Grammar {
     /// Generates a literal, or a parameter with its value.
     pub(super) fn constant(&mut self, value_type: Type) -> String {
         let literal = self.pick(value_type.literals());
-        let Some(parameters) = &mut self.parameters else { return literal.to_owned() };
+        if self.parameters.is_none() {
+            return literal.to_owned();
+        }
         let unquoted = || literal.trim_end_matches("::float8").trim_matches(['(', ')']);
-        parameters.push((value_type, literal.split('\'').nth(1).unwrap_or_else(unquoted)));
+        self.parameter(value_type.name(), literal.split('\'').nth(1).unwrap_or_else(unquoted))
+    }
+
+    fn parameter(&mut self, type_name: &'static str, value: &'static str) -> String {
+        let parameters = self.parameters.get_or_insert_default();
+        parameters.push((type_name, value));
         format!("{MARK}{}{MARK}", parameters.len() - 1)
+    }
+
+    fn range_query(&mut self) -> String {
+        const RANGES: [&str; 5] =
+            ["empty", "(,)", "[2024-02-29,2024-03-10]", "(2024-03-10,infinity)", "[-infinity,2024-11-03)"];
+        let (value_type, type_name) =
+            self.pick(&[(Type::Date, "daterange"), (Type::Timestamp, "tsrange"), (Type::Timestamptz, "tstzrange")]);
+        let time = self.expression(value_type, &["w".to_owned()], 1);
+        let value = self.pick(&RANGES);
+        format!("SELECT k FROM w WHERE {time} <@ {}", self.parameter(type_name, value))
     }
 
     fn read_or_write(&mut self) -> String {
@@ -60,14 +77,15 @@ impl Grammar {
             Type::Bool => &["b"],
         });
         let scope = ["w".to_owned()];
-        match self.below(3) {
-            0 => format!("INSERT INTO w ({column}) VALUES ({})", self.expression(value_type, &[], 2)),
-            1 => format!(
+        match self.below(10) {
+            0..3 => format!("INSERT INTO w ({column}) VALUES ({})", self.expression(value_type, &[], 2)),
+            3..6 => format!(
                 "UPDATE w SET {column} = {} WHERE {}",
                 self.expression(value_type, &scope, 2),
                 self.condition(&scope, 1)
             ),
-            _ => self.query(),
+            6..9 => self.query(),
+            _ => self.range_query(),
         }
     }
 }
