@@ -57,19 +57,22 @@ pub(super) fn build_view(
     let columns = table.columns.iter().map(|column| double_quote(&column.name)).collect::<Vec<_>>().join(", ");
     let zone = table.time_zone().map(|zone| format!("{ZONE_MARKER}{zone}{ZONE_MARKER}")).unwrap_or_default();
     let recent = double_quote(&format!("__recent{zone}"));
-    // No row comes after an infinite bucket, so that one is no border, and is read only from the stored rows.
+    // No row comes after an infinite bucket, so it cannot be the border. It is computed with the recent ones.
     let can_be_infinite = bucket.data_type.is_timestamp() || bucket.data_type == DataType::Date;
-    let is_finite = format!("{time} {}", if can_be_infinite { "< 'infinity'" } else { "IS NOT NULL" });
+    let filter = |test: &str| if can_be_infinite { format!("WHERE {time} {test} 'infinity'") } else { String::new() };
+    let finite = filter("<");
     let query = format!(
-        "WITH {recent} ({columns}) AS ({}\n) SELECT {columns} FROM {stored} UNION ALL SELECT {columns} FROM {recent} \
-         WHERE {is_finite} AND ({time} > (SELECT max({time}) FROM {stored} WHERE {is_finite})) IS NOT FALSE",
-        view.query
+        "WITH {recent} ({columns}) AS ({}\n) SELECT {columns} FROM {stored} {} \
+         UNION ALL SELECT {columns} FROM {recent} \
+         WHERE {time} IS NOT NULL AND ({time} > (SELECT max({time}) FROM {stored} {finite})) IS NOT FALSE",
+        view.query,
+        filter("IS DISTINCT FROM")
     );
     let view = View { query, ..View::clone(&view) };
     let mut query = parse_view(&view)?;
 
     if let Some(with) = query.with.as_mut().filter(|_| bucket.data_type.is_timestamp()) {
-        let border = format!("(SELECT coalesce(max({time}), '-infinity') FROM {stored} WHERE {is_finite})");
+        let border = format!("(SELECT coalesce(max({time}), '-infinity') FROM {stored} {finite})");
         skip_rows_before(&mut with.cte_tables[0].query, bucket, parse_expression(&border)?);
     }
     Ok(Some((Arc::new(view), query)))
