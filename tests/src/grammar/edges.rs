@@ -103,7 +103,7 @@ impl Grammar {
         const DOCUMENTS: [&str; 6] =
             ["NULL", "'null'", "'[null]'", r#"'{"n": null}'"#, r#"'{"n": 1}'"#, r#"'{"n": {"n": null}}'"#];
         let table = self.value_table(&DOCUMENTS, "jsonb", 4);
-        let part = self.pick(&["a", "(a->'n')", "(a->0)", "(a->'n'->'n')", "(a#>'{n,n}')"]);
+        let part = self.pick(&["a", "(a->'n')", "(a#>'{0}')", "(a->'n'->'n')", "(a#>'{n,n}')"]);
         let test =
             self.pick(&["IS NULL", "= 'null'", "= b", "< b->'n'", "IS DISTINCT FROM b->'n'", "#>> '{}' IS NULL"]);
         self.query_with_condition(&table, &format!("{part} {test}"))

@@ -18,8 +18,8 @@ use syntax::pgvalue::numeric::{self, DisplayScale, NumericShape};
 /// Returns the functions `scale`, `min_scale` and `trim_scale`.
 pub(super) fn functions() -> [ScalarUDF; 3] {
     fn returns(name: &str, fields: &[FieldRef], result: PgType) -> Result<FieldRef> {
-        let accepted =
-            matches!(fields, [value] if is_text(value) || NumericShape::from_arrow(value.data_type()).is_some());
+        // An average of integers is still a double when its query is first planned, so `scales` refuses floats.
+        let accepted = matches!(fields, [value] if is_text(value) || value.data_type().is_numeric());
         result_field(name, fields, accepted, result)
     }
     [
@@ -60,6 +60,9 @@ fn scales(values: &ArrayRef, shown: DisplayScale) -> Result<Int32Array> {
     };
     if let Some(shape) = NumericShape::from_arrow(values.data_type()) {
         return Ok(to_unscaled(values)?.iter().map(|value| Some(scale_of((value?, shape.scale)))).collect());
+    }
+    if values.data_type().is_floating() {
+        return Err(to_datafusion(error!(UndefinedFunction, "only a numeric has a scale, not a float: add a cast")));
     }
     let parse = |text: &str| {
         let invalid =
