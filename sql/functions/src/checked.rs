@@ -163,7 +163,7 @@ impl CheckedOperator {
             let has_overflowed =
                 results.value(row).is_infinite() && left.value(row).is_finite() && right.value(row).is_finite();
             if has_overflowed && self.overflow == FloatOverflow::Fails {
-                return Err(to_datafusion(error!(NumericValueOutOfRange, "value out of range: overflow")));
+                return Err(overflow_error());
             }
         }
         Ok(())
@@ -182,6 +182,11 @@ fn are_finite(numbers: &ArrayRef) -> bool {
         }
         _ => true,
     }
+}
+
+/// Returns the error (22003) for a float or a numeric that overflows.
+pub(crate) fn overflow_error() -> datafusion::error::DataFusionError {
+    to_datafusion(error!(NumericValueOutOfRange, "value out of range: overflow"))
 }
 
 /// Converts the overflow of an integer operation into error 22003.

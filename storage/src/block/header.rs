@@ -18,10 +18,11 @@ use std::ops::Range;
 
 use arrow::array::ArrayRef;
 use arrow::buffer::BooleanBuffer;
+use model::float_sum::CompensatedSum;
 use model::{ColumnId, DataType, Precision, Sid, Suid, TimeRange, Value};
 
 use crate::Corrupt;
-use crate::block::{CompensatedSum, ROWS_MAX, Statistics, Sum};
+use crate::block::{ROWS_MAX, Statistics, Sum};
 use crate::codec::bytes::{Reader, put_varint, put_zigzag};
 use crate::codec::{self, Keys, Number, NumberBuffer, VECTOR_ROWS, int};
 

@@ -19,7 +19,7 @@ pub use crate::codec::{Coding, Keys, ROWS_MAX};
 use header::ColumnLocation;
 pub use header::{ColumnMeta, Header, KEYS_CHUNK, SidRun};
 pub use inspect::inspect;
-pub use stats::{CompensatedSum, Statistics, Sum};
+pub use stats::{Statistics, Sum};
 
 /// The maximum bytes of text and binary values in a block with more than one row; see [`rows_that_fit`]. This bounds
 /// the memory of a scan, which holds one block from each run (sorted file) that it merges.

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::ArrowNativeType;
+use model::float_sum::CompensatedSum;
 use model::{DataType, TimeRange, Value, binary_types, text_types, timestamp_types};
 
 use crate::codec::{native_values, valid_cells};
@@ -85,40 +86,6 @@ pub enum Sum {
     Int(i128),
     /// The sum of floats, added in row order.
     Float(CompensatedSum),
-}
-
-/// A floating-point sum with Neumaier's compensation, so that small terms are not lost. The same values in the same
-/// order give the same result.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct CompensatedSum {
-    /// The uncompensated sum.
-    pub sum: f64,
-    /// The accumulated rounding error of `sum`.
-    pub compensation: f64,
-}
-
-impl CompensatedSum {
-    /// Adds one value.
-    pub fn add(&mut self, value: f64) {
-        let sum = self.sum + value;
-        if sum.is_finite() {
-            self.compensation +=
-                if self.sum.abs() >= value.abs() { (self.sum - sum) + value } else { (value - sum) + self.sum };
-        }
-        self.sum = sum;
-    }
-
-    /// Adds another partial sum to this one.
-    pub fn merge(&mut self, other: Self) {
-        self.add(other.sum);
-        self.compensation += other.compensation;
-    }
-
-    /// Returns the sum, corrected by its rounding error.
-    #[must_use]
-    pub fn value(self) -> f64 {
-        if self.sum.is_finite() { self.sum + self.compensation } else { self.sum }
-    }
 }
 
 /// Computes the statistics of one column. `single` is true if all rows belong to one series.

@@ -268,15 +268,3 @@ fn newer_header_format_is_rejected() {
     let error = Header::decode(&encoded.header).unwrap_err();
     assert_eq!(error, Corrupt::Format { place: "block header", found: 2, known: 1 });
 }
-
-#[test]
-fn sums_keep_small_terms() {
-    let mut sum = CompensatedSum::default();
-    [1e100, 1.0, -1e100].into_iter().for_each(|value| sum.add(value));
-    assert_eq!(sum.value(), 1.0);
-    sum.add(f64::INFINITY);
-    assert_eq!(sum.value(), f64::INFINITY);
-    let mut other = CompensatedSum::default();
-    other.merge(sum);
-    assert_eq!(other.value(), f64::INFINITY);
-}

@@ -39,14 +39,14 @@ pub fn all() -> Vec<AggregateUDF> {
     functions
 }
 
-/// The variants of `sum`, `avg` and the variances whose results for exact numbers are numerics.
-pub static NUMERIC_VARIANTS: LazyLock<Vec<Arc<AggregateUDF>>> =
+/// The variants of `sum`, `avg` and the variances that return numerics for exact numbers, and fail if floats overflow.
+pub static POSTGRES_VARIANTS: LazyLock<Vec<Arc<AggregateUDF>>> =
     LazyLock::new(|| sum::all(true).into_iter().chain(moving::list_variances(true)).map(Arc::new).collect());
 
-/// Returns the one of [`NUMERIC_VARIANTS`] that has this name.
+/// Returns the one of [`POSTGRES_VARIANTS`] that has this name.
 #[must_use]
-pub fn find_numeric_variant(name: &str) -> Option<Arc<AggregateUDF>> {
-    NUMERIC_VARIANTS.iter().find(|function| function.name() == name).cloned()
+pub fn find_postgres_variant(name: &str) -> Option<Arc<AggregateUDF>> {
+    POSTGRES_VARIANTS.iter().find(|function| function.name() == name).cloned()
 }
 
 /// Adapts a [`GroupsAccumulator`] to DataFusion's [`Accumulator`] interface by using a single group.

@@ -1,9 +1,9 @@
 //! `sum` and `avg`. Floats are summed with Neumaier compensation, and exact sums are checked for overflow.
 //!
-//! The functions that are registered have TDengine's result types: integers sum to BIGINT or BIGINT UNSIGNED, and their
-//! average is a DOUBLE. Each has a [variant](super::find_numeric_variant) that returns a numeric instead. Integers and
-//! numerics are handled by [`super::exact`], and sliding frames of floats by [`super::moving`]. Sums of intervals are
-//! left to DataFusion.
+//! The functions that are registered follow TDengine: integers sum to BIGINT or BIGINT UNSIGNED, their average is a
+//! DOUBLE, and floats overflow to infinity. Each has a [variant](super::find_postgres_variant) that follows PostgreSQL.
+//! Integers and numerics are handled by [`super::exact`], and sliding frames of floats by [`super::moving`]. Sums of
+//! intervals are left to DataFusion.
 
 use std::sync::Arc;
 
@@ -19,25 +19,27 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
 };
 use model::error;
+use model::float_sum::CompensatedSum;
 
 use super::distinct::DistinctAccumulator;
 use super::exact::{self, ExactTotal};
 use super::runs::{LONG_RUN_ROWS, for_each_run};
 use super::{SingleGroup, moving, passes_filter, take_emitted};
+use crate::checked::overflow_error;
 use sql_context::error::to_datafusion;
 
 /// Returns the aggregate functions `sum` and `avg`.
-pub(super) fn all(returns_numeric: bool) -> [AggregateUDF; 2] {
+pub(super) fn all(follows_postgres: bool) -> [AggregateUDF; 2] {
     let signature = || Signature::user_defined(Volatility::Immutable);
-    [false, true].map(|average| AggregateUDF::from(Sum { average, returns_numeric, signature: signature() }))
+    [false, true].map(|average| AggregateUDF::from(Sum { average, follows_postgres, signature: signature() }))
 }
 
 /// The aggregate function `sum`, or `avg` if `average` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Sum {
     average: bool,
-    /// Whether the result for integers is a numeric.
-    returns_numeric: bool,
+    /// Whether the result for integers is a numeric, and an overflow of floats is an error.
+    follows_postgres: bool,
     signature: Signature,
 }
 
@@ -55,11 +57,14 @@ impl Sum {
         Ok(ExactTotal { is_average: self.average, input: input.clone(), result })
     }
 
+    const fn float_total(&self) -> FloatTotal {
+        FloatTotal { is_average: self.average, checks_overflow: self.follows_postgres }
+    }
+
     /// Creates the accumulator for a call without DISTINCT.
     fn new_accumulator(&self, input: &DataType) -> Result<Box<dyn Accumulator>> {
-        let average = self.average;
         Ok(match input {
-            DataType::Float64 => Box::new(SingleGroup(CompensatedSums { average, ..CompensatedSums::default() })),
+            DataType::Float64 => Box::new(SingleGroup(CompensatedSums::new(self.float_total()))),
             DataType::Interval(_) => Box::new(super::interval_average::IntervalAverage::default()),
             exact => self.exact_total(exact)?.accumulator(),
         })
@@ -102,7 +107,7 @@ impl AggregateUDFImpl for Sum {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match &args[0] {
-            input if input.is_decimal() || input.is_integer() && self.returns_numeric => {
+            input if input.is_decimal() || input.is_integer() && self.follows_postgres => {
                 Ok(if self.average { exact::average_type(input) } else { exact::sum_type(input) })
             }
             input if self.average && input.is_integer() => Ok(DataType::Float64),
@@ -141,7 +146,7 @@ impl AggregateUDFImpl for Sum {
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match args.expr_fields[0].data_type() {
             input if !self.has_custom_accumulator(input) => self.builtin().inner().create_sliding_accumulator(args),
-            DataType::Float64 if !args.is_distinct => Ok(moving::sum_accumulator(self.average)),
+            DataType::Float64 if !args.is_distinct => Ok(moving::sum_accumulator(self.float_total())),
             _ => self.accumulator(args),
         }
     }
@@ -155,37 +160,47 @@ impl AggregateUDFImpl for Sum {
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         match args.expr_fields[0].data_type() {
-            DataType::Float64 => Ok(Box::new(CompensatedSums { average: self.average, ..CompensatedSums::default() })),
+            DataType::Float64 => Ok(Box::new(CompensatedSums::new(self.float_total()))),
             input if input.is_numeric() => Ok(self.exact_total(input)?.groups_accumulator()),
             _ => self.builtin().inner().create_groups_accumulator(args),
         }
     }
 }
 
-/// Per-group sums with Neumaier compensation: the rounding error of each addition is accumulated separately.
-#[derive(Debug, Default)]
+/// The formula that computes `sum` or `avg` of floats from their sum and their count.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FloatTotal {
+    is_average: bool,
+    checks_overflow: bool,
+}
+
+impl FloatTotal {
+    pub(super) fn evaluate(self, sum: CompensatedSum, count: u64) -> Result<Option<f64>> {
+        if self.checks_overflow && sum.has_overflowed() {
+            return Err(overflow_error());
+        }
+        let total = if self.is_average { sum.value() / count as f64 } else { sum.value() };
+        // SQL has only one NaN.
+        Ok((count > 0).then_some(if total.is_nan() { f64::NAN } else { total }))
+    }
+}
+
+/// The sum and the count of the floats of each group.
+#[derive(Debug)]
 struct CompensatedSums {
-    average: bool,
-    sums: Vec<f64>,
-    compensations: Vec<f64>,
+    total: FloatTotal,
+    sums: Vec<CompensatedSum>,
     counts: Vec<u64>,
 }
 
 impl CompensatedSums {
-    fn resize(&mut self, total: usize) {
-        self.sums.resize(total, 0.0);
-        self.compensations.resize(total, 0.0);
-        self.counts.resize(total, 0);
+    const fn new(total: FloatTotal) -> Self {
+        Self { total, sums: Vec::new(), counts: Vec::new() }
     }
 
-    fn add(&mut self, group: usize, value: f64) {
-        let sum = self.sums[group];
-        let new = sum + value;
-        if new.is_finite() {
-            self.compensations[group] +=
-                if sum.abs() >= value.abs() { (sum - new) + value } else { (value - new) + sum };
-        }
-        self.sums[group] = new;
+    fn resize(&mut self, groups: usize) {
+        self.sums.resize(groups, CompensatedSum::default());
+        self.counts.resize(groups, 0);
     }
 }
 
@@ -201,13 +216,9 @@ impl GroupsAccumulator for CompensatedSums {
         let values = values[0].as_primitive::<Float64Type>();
         for_each_run(values, groups, filter, |group, run| {
             self.counts[group] += run.len() as u64;
-            if run.len() >= LONG_RUN_ROWS
-                && let Some((sum, error)) = model::float_sum::sum_finite(run)
-            {
-                self.add(group, sum);
-                self.compensations[group] += error;
-            } else {
-                run.iter().for_each(|value| self.add(group, *value));
+            match run.len() {
+                LONG_RUN_ROWS.. => self.sums[group].merge(CompensatedSum::of(run)),
+                _ => run.iter().for_each(|value| self.sums[group].add(*value)),
             }
         });
         Ok(())
@@ -220,8 +231,7 @@ impl GroupsAccumulator for CompensatedSums {
         let counts = states[2].as_primitive::<UInt64Type>();
         for (row, group) in groups.iter().enumerate() {
             if counts.is_valid(row) && counts.value(row) > 0 {
-                self.add(*group, sums.value(row));
-                self.compensations[*group] += lost.value(row);
+                self.sums[*group].merge(CompensatedSum { sum: sums.value(row), compensation: lost.value(row) });
                 self.counts[*group] += counts.value(row);
             }
         }
@@ -230,21 +240,16 @@ impl GroupsAccumulator for CompensatedSums {
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
         let sums = take_emitted(&mut self.sums, emit);
-        let lost = take_emitted(&mut self.compensations, emit);
         let counts = take_emitted(&mut self.counts, emit);
-        let average = self.average;
-        let evaluate_group = |((sum, lost), count): ((f64, f64), u64)| {
-            let sum = if sum.is_finite() { sum + lost } else { sum };
-            (count > 0).then(|| if average { sum / count as f64 } else { sum })
-        };
-        let values: Float64Array = sums.into_iter().zip(lost).zip(counts).map(evaluate_group).collect();
-        Ok(syntax::literal::normalize_nan(Arc::new(values)))
+        let totals = sums.into_iter().zip(counts).map(|(sum, count)| self.total.evaluate(sum, count));
+        Ok(Arc::new(totals.collect::<Result<Float64Array>>()?))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        let sums = take_emitted(&mut self.sums, emit);
         Ok(vec![
-            Arc::new(Float64Array::from(take_emitted(&mut self.sums, emit))),
-            Arc::new(Float64Array::from(take_emitted(&mut self.compensations, emit))),
+            Arc::new(Float64Array::from_iter_values(sums.iter().map(|sum| sum.sum))),
+            Arc::new(Float64Array::from_iter_values(sums.iter().map(|sum| sum.compensation))),
             Arc::new(UInt64Array::from(take_emitted(&mut self.counts, emit))),
         ])
     }
@@ -259,6 +264,6 @@ impl GroupsAccumulator for CompensatedSums {
     }
 
     fn size(&self) -> usize {
-        (self.sums.capacity() + self.compensations.capacity() + self.counts.capacity()) * 8
+        self.sums.capacity() * size_of::<CompensatedSum>() + self.counts.capacity() * size_of::<u64>()
     }
 }

@@ -23,7 +23,10 @@ use datafusion::functions_aggregate::stddev::{stddev_pop_udaf, stddev_udaf};
 use datafusion::functions_aggregate::variance::{var_pop_udaf, var_samp_udaf};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility};
+use model::float_sum::CompensatedSum;
 
+use super::sum::FloatTotal;
+use crate::checked::overflow_error;
 use crate::floats;
 use exact_variance::{ExactVariances, needs_exact_sums};
 use syntax::pgvalue::numeric::NumericShape;
@@ -34,11 +37,11 @@ pub(super) fn all() -> Vec<AggregateUDF> {
 }
 
 /// Returns the standard deviations and the variances.
-pub(super) fn list_variances(returns_numeric: bool) -> [AggregateUDF; 4] {
+pub(super) fn list_variances(follows_postgres: bool) -> [AggregateUDF; 4] {
     let define = |builtin: Arc<AggregateUDF>, sample, root| {
         let signature = Signature::user_defined(Volatility::Immutable);
-        let formula = VarianceFormula { sample, root };
-        AggregateUDF::from(VarianceFunction { builtin, signature, formula, returns_numeric })
+        let formula = VarianceFormula { sample, root, checks_overflow: follows_postgres };
+        AggregateUDF::from(VarianceFunction { builtin, signature, formula, follows_postgres })
     };
     [
         define(stddev_udaf(), true, true),
@@ -48,16 +51,12 @@ pub(super) fn list_variances(returns_numeric: bool) -> [AggregateUDF; 4] {
     ]
 }
 
-/// Returns an accumulator for the sum of doubles over a sliding frame, or for their average if `average` is set.
-pub(super) fn sum_accumulator(average: bool) -> Box<dyn Accumulator> {
-    let result = move |total: CompensatedSum| {
-        // Do not add a zero correction, which would turn -0 into 0.
-        let sum =
-            if total.sum.is_finite() && total.compensation != 0.0 { total.sum + total.compensation } else { total.sum };
-        let sum = if sum.is_nan() { f64::NAN } else { sum };
-        (total.count > 0).then(|| if average { sum / total.count as f64 } else { sum })
-    };
-    SlidingAccumulator::boxed(move |queue: &FrameQueue<CompensatedSum>| Ok(result(queue.aggregate()).into()))
+/// Returns an accumulator for the sum or the average of doubles over a sliding frame.
+pub(super) fn sum_accumulator(total: FloatTotal) -> Box<dyn Accumulator> {
+    SlidingAccumulator::boxed(move |queue: &FrameQueue<CountedSum>| {
+        let CountedSum { sum, count } = queue.aggregate();
+        Ok(total.evaluate(sum, count)?.into())
+    })
 }
 
 /// A partial aggregate of some values, which can be merged with another one.
@@ -71,26 +70,14 @@ trait PartialAggregate: Copy + Default + Debug + Send + Sync + 'static {
     fn merge(&mut self, other: Self);
 }
 
-/// A sum with Neumaier compensation: the rounding error of each addition is accumulated separately.
+/// A sum and the number of its terms.
 #[derive(Clone, Copy, Debug, Default)]
-struct CompensatedSum {
-    sum: f64,
-    compensation: f64,
+struct CountedSum {
+    sum: CompensatedSum,
     count: u64,
 }
 
-impl CompensatedSum {
-    fn add_compensated(&mut self, value: f64) {
-        let new = self.sum + value;
-        if new.is_finite() {
-            self.compensation +=
-                if self.sum.abs() >= value.abs() { (self.sum - new) + value } else { (value - new) + self.sum };
-        }
-        self.sum = new;
-    }
-}
-
-impl PartialAggregate for CompensatedSum {
+impl PartialAggregate for CountedSum {
     type Value = f64;
 
     fn read(args: &[ArrayRef], each: impl FnMut(f64)) -> Result<()> {
@@ -98,7 +85,7 @@ impl PartialAggregate for CompensatedSum {
     }
 
     fn add(&mut self, value: f64) {
-        self.merge(Self { sum: value, compensation: 0.0, count: 1 });
+        self.merge(Self { sum: CompensatedSum { sum: value, compensation: 0.0 }, count: 1 });
     }
 
     fn merge(&mut self, other: Self) {
@@ -106,8 +93,7 @@ impl PartialAggregate for CompensatedSum {
             *self = other;
             return;
         }
-        self.add_compensated(other.sum);
-        self.compensation += other.compensation;
+        self.sum.merge(other.sum);
         self.count += other.count;
     }
 }
@@ -117,8 +103,19 @@ impl PartialAggregate for CompensatedSum {
 struct VarianceState {
     count: u64,
     mean: f64,
-    /// Sum of the squares of the distances from the mean.
+    /// Sum of the squares of the distances from the mean. An overflow makes it infinite, and leaves the mean finite.
     squares: f64,
+}
+
+impl VarianceState {
+    /// Moves the mean by `share` of its distance from `target`, unless that distance overflows. Returns the distance.
+    fn move_mean(&mut self, target: f64, share: impl Fn(f64) -> f64) -> f64 {
+        let delta = target - self.mean;
+        if delta.is_finite() || !target.is_finite() {
+            self.mean += share(delta);
+        }
+        delta
+    }
 }
 
 impl PartialAggregate for VarianceState {
@@ -130,8 +127,8 @@ impl PartialAggregate for VarianceState {
 
     fn add(&mut self, value: f64) {
         self.count += 1;
-        let delta = value - self.mean;
-        self.mean += delta / self.count as f64;
+        let count = self.count as f64;
+        let delta = self.move_mean(value, |delta| delta / count);
         self.squares += delta * (value - self.mean);
     }
 
@@ -141,9 +138,8 @@ impl PartialAggregate for VarianceState {
             return;
         }
         let count = self.count + other.count;
-        let delta = other.mean - self.mean;
         let share = other.count as f64 / count as f64;
-        self.mean += delta * share;
+        let delta = self.move_mean(other.mean, |delta| delta * share);
         self.squares += other.squares + delta * delta * (self.count as f64 * share);
         self.count = count;
     }
@@ -198,7 +194,7 @@ impl<P: PartialAggregate> FrameQueue<P> {
 
 /// The moving average of the last `size` values.
 pub(crate) struct MovingAverage {
-    queue: FrameQueue<CompensatedSum>,
+    queue: FrameQueue<CountedSum>,
     size: usize,
 }
 
@@ -214,9 +210,9 @@ impl MovingAverage {
         if self.queue.front.len() + self.queue.back.len() < self.size {
             return None;
         }
-        let CompensatedSum { sum, compensation: lost, .. } = self.queue.aggregate();
+        let sum = self.queue.aggregate().sum.value();
         self.queue.pop();
-        Some((sum + lost) / self.size as f64)
+        Some(sum / self.size as f64)
     }
 }
 
@@ -290,7 +286,7 @@ struct VarianceFunction {
     signature: Signature,
     formula: VarianceFormula,
     /// Whether the result for integers and numerics is a numeric.
-    returns_numeric: bool,
+    follows_postgres: bool,
 }
 
 impl VarianceFunction {
@@ -315,14 +311,14 @@ impl AggregateUDFImpl for VarianceFunction {
     fn coerce_types(&self, args: &[DataType]) -> Result<Vec<DataType>> {
         match args {
             [exact] if needs_exact_sums(exact) => Ok(args.to_vec()),
-            [small] if small.is_integer() && self.returns_numeric => Ok(vec![DataType::Int64]),
+            [small] if small.is_integer() && self.follows_postgres => Ok(vec![DataType::Int64]),
             [number] if number.is_numeric() || number.is_null() => Ok(vec![DataType::Float64]),
             _ => plan_err!("{} takes one number", self.name()),
         }
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        Ok(match NumericShape::from_arrow(&args[0]).filter(|_| self.returns_numeric) {
+        Ok(match NumericShape::from_arrow(&args[0]).filter(|_| self.follows_postgres) {
             Some(input) => input.product(input).quotient(NumericShape::fixed(1, 0)).arrow(),
             None => DataType::Float64,
         })
@@ -352,7 +348,7 @@ impl AggregateUDFImpl for VarianceFunction {
         }
         let conclusion = self.formula;
         Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<VarianceState>| {
-            Ok(conclusion.evaluate(queue.aggregate()).into())
+            Ok(conclusion.evaluate(queue.aggregate())?.into())
         }))
     }
 
@@ -375,14 +371,19 @@ struct VarianceFormula {
     sample: bool,
     /// Whether to compute the standard deviation instead of the variance.
     root: bool,
+    /// Whether an overflow of floats is an error.
+    checks_overflow: bool,
 }
 
 impl VarianceFormula {
-    fn evaluate(self, state: VarianceState) -> Option<f64> {
-        let divisor = state.count.checked_sub(u64::from(self.sample)).filter(|divisor| *divisor > 0)?;
+    fn evaluate(self, state: VarianceState) -> Result<Option<f64>> {
+        if self.checks_overflow && state.mean.is_finite() && state.squares.is_infinite() {
+            return Err(overflow_error());
+        }
+        let divisor = state.count.saturating_sub(u64::from(self.sample));
         // The result is NaN even for a single infinite value, whose distance from the mean DataFusion treats as 0.
         let variance = if state.mean.is_finite() { state.squares / divisor as f64 } else { f64::NAN };
-        Some(if self.root { variance.sqrt() } else { variance })
+        Ok((divisor > 0).then(|| if self.root { variance.sqrt() } else { variance }))
     }
 }
 
@@ -394,7 +395,7 @@ mod tests {
     fn queue_aggregate_matches_its_contents() {
         let values: Vec<f64> = (0..200).map(|n| f64::from(n * 7919 % 1009) - 500.0).collect();
         let mut queue = FrameQueue::<VarianceState>::default();
-        let mut sums = FrameQueue::<CompensatedSum>::default();
+        let mut sums = FrameQueue::<CountedSum>::default();
         for end in 1..=values.len() {
             queue.push(values[end - 1]);
             sums.push(values[end - 1]);
@@ -409,19 +410,19 @@ mod tests {
             let whole = queue.aggregate();
             assert!((whole.mean - mean).abs() < 1e-9, "{whole:?}");
             assert!((whole.squares - squares).abs() <= 1e-9 * squares.max(1.0), "{whole:?}");
-            assert_eq!(sums.aggregate().sum + sums.aggregate().compensation, frame.iter().sum::<f64>());
+            assert_eq!(sums.aggregate().sum.value(), frame.iter().sum::<f64>());
             assert_eq!(sums.aggregate().count, frame.len() as u64);
         }
     }
 
     #[test]
     fn removed_values_do_not_affect_result() {
-        let mut queue = FrameQueue::<CompensatedSum>::default();
+        let mut queue = FrameQueue::<CountedSum>::default();
         for value in [f64::NAN, 1e300, f64::INFINITY, 1.0, 2.0] {
             queue.push(value);
         }
         (0..3).for_each(|_| queue.pop());
-        assert_eq!(queue.aggregate().sum, 3.0);
+        assert_eq!(queue.aggregate().sum.value(), 3.0);
         (0..2).for_each(|_| queue.pop());
         assert_eq!(queue.aggregate().count, 0);
     }

@@ -24,13 +24,14 @@ impl Variances {
 }
 
 /// Summarizes values in two passes, which need no division for each. Equal values give exactly zero.
-fn summarize(values: &[f64]) -> VarianceState {
+/// Returns `None` if the mean is not finite, which may or may not be an overflow.
+fn summarize(values: &[f64]) -> Option<VarianceState> {
     let mean = values[0] + sum_terms(values, |value| value - values[0]) / values.len() as f64;
-    VarianceState {
+    mean.is_finite().then(|| VarianceState {
         count: values.len() as u64,
         mean,
         squares: sum_terms(values, |value| (value - mean) * (value - mean)),
-    }
+    })
 }
 
 fn sum_terms(values: &[f64], term: impl Fn(f64) -> f64) -> f64 {
@@ -49,7 +50,7 @@ impl GroupsAccumulator for Variances {
     ) -> Result<()> {
         self.states.resize(total, VarianceState::default());
         for_each_run(&to_numbers(&values[0])?, groups, filter, |group, run| match run.len() {
-            LONG_RUN_ROWS.. => self.states[group].merge(summarize(run)),
+            LONG_RUN_ROWS.. if let Some(summary) = summarize(run) => self.states[group].merge(summary),
             _ => run.iter().for_each(|value| self.states[group].add(*value)),
         });
         Ok(())
@@ -70,9 +71,8 @@ impl GroupsAccumulator for Variances {
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        let results: Float64Array =
-            emit.take_needed(&mut self.states).into_iter().map(|state| self.formula.evaluate(state)).collect();
-        Ok(syntax::literal::normalize_nan(Arc::new(results)))
+        let results = emit.take_needed(&mut self.states).into_iter().map(|state| self.formula.evaluate(state));
+        Ok(syntax::literal::normalize_nan(Arc::new(results.collect::<Result<Float64Array>>()?)))
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {

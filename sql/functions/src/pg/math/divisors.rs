@@ -7,7 +7,7 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{ScalarUDF, TypeSignature};
 use syntax::pgvalue::numeric::NumericShape;
 
-use super::overflow;
+use crate::checked::overflow_error;
 use crate::pg::batch_function::{BatchFunction, plain_field, undefined_function};
 use crate::pg::numeric::{from_unscaled, to_numeric, to_unscaled};
 
@@ -52,10 +52,11 @@ fn combine(args: &[ArrayRef], result: &DataType, operation: fn(i256, i256) -> Op
     let exact_type = if result.is_decimal() { result.clone() } else { INTEGER.arrow() };
     let left = to_unscaled(&to_numeric(&args[0], &exact_type, false)?)?;
     let right = to_unscaled(&to_numeric(&args[1], &exact_type, false)?)?;
-    let apply = |(left, right)| operation(left, right).ok_or_else(overflow);
+    let apply = |(left, right)| operation(left, right).ok_or_else(overflow_error);
     let values = left.iter().zip(&right).map(|(left, right)| left.zip(right).map(apply).transpose());
     let values = from_unscaled(values.collect::<Result<_>>()?, &exact_type)?;
-    cast_with_options(&values, result, &CastOptions { safe: false, ..CastOptions::default() }).map_err(|_| overflow())
+    cast_with_options(&values, result, &CastOptions { safe: false, ..CastOptions::default() })
+        .map_err(|_| overflow_error())
 }
 
 fn find_divisor(mut left: i256, mut right: i256) -> Option<i256> {

@@ -15,7 +15,6 @@ use arrow::compute::{cast, nullif};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, i256};
 use datafusion::common::utils::normalize_float_zero;
 use datafusion::common::{Result, ScalarValue, internal_err};
-use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
@@ -24,6 +23,7 @@ use model::error;
 use super::batch_function::{BatchFunction, undefined_function};
 use super::numeric::{from_unscaled, to_unscaled};
 use super::scalar::{Call, Cell, RowFunction, float};
+use crate::checked::overflow_error;
 use crate::floats;
 use crate::invoke_on_arrays;
 use crate::normal_form::normalize_values;
@@ -174,14 +174,10 @@ fn to_hex(_: &Call<'_>, args: &[ArrayRef], _: usize, _: &FieldRef) -> Result<Arr
     Ok(Arc::new(texts.collect::<arrow::array::StringArray>()))
 }
 
-fn overflow() -> DataFusionError {
-    to_datafusion(error!(NumericValueOutOfRange, "value out of range: overflow"))
-}
-
 /// Returns `result`, or an overflow error if it is infinite although all arguments are finite.
 fn check_finite(result: f64, given: &[f64]) -> Result<Cell> {
     if result.is_infinite() && given.iter().all(|value| value.is_finite()) {
-        Err(overflow())
+        Err(overflow_error())
     } else {
         Ok(Cell::Float(result))
     }
@@ -490,7 +486,7 @@ fn divide_truncated(arrays: &[ArrayRef], to: &DataType, count: usize) -> Result<
     let scale = shape(&arrays[0]).scale.max(shape(&arrays[1]).scale);
     let left = to_unscaled(&arrays[0])?;
     let right = to_unscaled(&arrays[1])?;
-    let at = |value, from: NumericShape| numeric::rescale_value(value, from.scale, scale).ok_or_else(overflow);
+    let at = |value, from: NumericShape| numeric::rescale_value(value, from.scale, scale).ok_or_else(overflow_error);
     let divide = |row: usize| {
         if left.is_null(row) || right.is_null(row) {
             return Ok(None);

@@ -264,12 +264,12 @@ fn narrow_integers(expr: Expr) -> Result<Transformed<Expr>> {
     })
 }
 
-/// Returns the variant of an aggregate whose result is a numeric, if it is one in PostgreSQL for these arguments.
-fn find_numeric_variant(coercer: &Coercer<'_>, name: &str, args: &[Expr]) -> Option<Arc<AggregateUDF>> {
-    let variant = aggregate::find_numeric_variant(name).filter(|_| coercer.context.has_numeric_totals())?;
+/// Returns the variant of an aggregate that follows PostgreSQL, if TDengine's differs for these arguments.
+fn find_postgres_variant(coercer: &Coercer<'_>, name: &str, args: &[Expr]) -> Option<Arc<AggregateUDF>> {
+    let variant = aggregate::find_postgres_variant(name).filter(|_| coercer.context.has_numeric_totals())?;
     let input = coercer.expr_type(args.first()?)?.arrow;
-    let is_exact = input.is_integer() || input.is_decimal();
-    if name == "sum" { matches!(input, DataType::Int64 | DataType::UInt64) } else { is_exact }.then_some(variant)
+    let is_bigint = matches!(input, DataType::Int64 | DataType::UInt64);
+    if name == "sum" { is_bigint || input.is_floating() } else { input.is_numeric() }.then_some(variant)
 }
 
 /// Limits the number of centroids of an approximate percentile, because DataFusion allocates them all at once.
@@ -348,7 +348,7 @@ impl Coercer<'_> {
                         self.coerce_bytea_agg(&name, &mut call.params.args, &mut call.params.order_by)?
                     {
                         call.func = function;
-                    } else if let Some(function) = find_numeric_variant(self, &name, &call.params.args) {
+                    } else if let Some(function) = find_postgres_variant(self, &name, &call.params.args) {
                         call.func = function;
                     }
                     Transformed::yes(Expr::AggregateFunction(self.coerce_aggregate_keys(call)))
@@ -428,7 +428,7 @@ impl Coercer<'_> {
             call.fun = function.into();
         } else if let Some(function) = irreversible::find_function(call.fun.name()) {
             call.fun = function.into();
-        } else if let Some(function) = find_numeric_variant(self, call.fun.name(), &call.params.args) {
+        } else if let Some(function) = find_postgres_variant(self, call.fun.name(), &call.params.args) {
             call.fun = function.into();
         }
         if call.params.distinct

@@ -8,10 +8,10 @@ use arrow::compute::{SortOptions, cast, concat, take};
 use arrow::datatypes::{ArrowNativeTypeOp, ArrowPrimitiveType, Decimal128Type, Float64Type, Int64Type};
 use model::aggregate::{AggregateRequest, Function, SeriesKey};
 use model::fast_hash::FastMap;
+use model::float_sum::CompensatedSum;
 use model::scan::column_bytes;
 
 use super::groups::NULL_WINDOW;
-use crate::block::CompensatedSum;
 use crate::halt::Halt;
 use crate::vnode::read::scan::{TableLookup, batch};
 

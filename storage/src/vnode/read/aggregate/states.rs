@@ -9,10 +9,11 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int64Array};
 use arrow::buffer::BooleanBuffer;
 use model::aggregate::{Aggregate, Function, SUM_DIGITS};
+use model::float_sum::CompensatedSum;
 use model::second_key::SecondKey;
 use model::{ColumnId, DataType, Precision, Value};
 
-use crate::block::{CompensatedSum, Statistics, Sum};
+use crate::block::{Statistics, Sum};
 use crate::codec::native_values;
 use crate::codec::simd::vectorize;
 use crate::vnode::read::aggregate::extremes::{GroupValues, MinMax, update_extreme};
@@ -216,9 +217,9 @@ impl AggregateStates {
             && match self.function {
                 Function::Rows | Function::Count => true,
                 Function::Sum => match (&self.state, &statistics.sum) {
-                    (Accumulators::IntSum(_), Some(Sum::Int(_))) | (Accumulators::FloatSum(_), Some(Sum::Float(_))) => {
-                        true
-                    }
+                    (Accumulators::IntSum(_), Some(Sum::Int(_))) => true,
+                    // The header of a release before 2.0 does not say whether an infinite sum is an overflow.
+                    (Accumulators::FloatSum(_), Some(Sum::Float(total))) => !total.sum.is_infinite(),
                     _ => empty,
                 },
                 Function::Min | Function::Max => {
@@ -402,21 +403,11 @@ fn sum_floats_of<T: Copy + Default + Into<f64>>(
             for span in spans {
                 let total = &mut sums[span.group as usize];
                 if total.is_some() || count_valid(valid, span.rows()) > 0 {
-                    total.get_or_insert_default().merge(float_total(&values[span.rows()]));
+                    total.get_or_insert_default().merge(CompensatedSum::of(&values[span.rows()]));
                 }
             }
         },
     );
-}
-
-#[inline(always)]
-fn float_total<T: Copy + Into<f64>>(values: &[T]) -> CompensatedSum {
-    if let Some((sum, compensation)) = model::float_sum::sum_finite(values) {
-        return CompensatedSum { sum, compensation };
-    }
-    let mut total = CompensatedSum::default();
-    values.iter().for_each(|value| total.add((*value).into()));
-    total
 }
 
 fn update_extremes(best: &mut GroupValues, max: bool, rows: &Rows<'_>) {
@@ -553,18 +544,6 @@ mod tests {
         assert_eq!(sum_longs(&[i64::MAX; 5], None), 5 * i128::from(i64::MAX));
         assert_eq!(sum_longs(&[i64::MIN; 5], None), 5 * i128::from(i64::MIN));
         assert_eq!(sum_longs(&[-1, 1, -7], None), -7);
-    }
-
-    #[test]
-    fn lane_sums_keep_precision() {
-        let mut values: Vec<f64> = (0..1001).map(|n| f64::from(n) * 0.1).collect();
-        values.extend([1e100, 1.0, -1e100]);
-        let mut one_by_one = CompensatedSum::default();
-        values.iter().for_each(|value| one_by_one.add(*value));
-        assert_eq!(float_total(&values).value(), one_by_one.value());
-        assert!((float_total(&values).value() - 50051.0).abs() < 1e-9);
-        assert_eq!(float_total(&[f64::INFINITY; 20]).value(), f64::INFINITY);
-        assert!(float_total(&[f64::INFINITY, f64::NEG_INFINITY, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0]).value().is_nan());
     }
 
     #[test]

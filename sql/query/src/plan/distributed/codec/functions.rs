@@ -34,7 +34,7 @@ impl FunctionTable {
         let aggregates = list_registered(state.aggregate_functions())
             .chain(SessionStateDefaults::default_aggregate_functions())
             .chain([sql_functions::aggregate::bytea_agg::function(), sets::function()])
-            .chain(sql_functions::aggregate::NUMERIC_VARIANTS.iter().cloned())
+            .chain(sql_functions::aggregate::POSTGRES_VARIANTS.iter().cloned())
             .chain(
                 ["array_agg", "string_agg"]
                     .into_iter()
