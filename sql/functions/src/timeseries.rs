@@ -58,6 +58,7 @@ fn require_time_unit(data_type: &DataType) -> Result<arrow::datatypes::TimeUnit>
 /// after it.
 fn compute_elapsed(_: &Call<'_>, arrays: &[ArrayRef], _: usize, _: &FieldRef) -> Result<ArrayRef> {
     let time_unit = require_time_unit(arrays[0].data_type())?;
+    arrays[..2].iter().try_for_each(check_finite)?;
     let spans = match arrays {
         [min, max, _, first, last, start, end] => {
             // Use the window's boundary if the partition has rows beyond it.

@@ -16,8 +16,8 @@ use datafusion::logical_expr::ScalarUDF;
 
 use super::batch_function::{BatchFunction, is_text, parse_texts, result_field};
 use super::scalar::{Call, Cell, RowFunction, int, text};
-use super::time::infinity::{check_finite, require_finite};
-use super::time::{to_datetime, to_local, to_timestamps};
+use super::time::infinity::{require_finite, to_finite_timestamps};
+use super::time::{to_datetime, to_local};
 use crate::grid::IntervalWindows;
 use sql_context::catalogs::relations::field;
 use sql_context::error::to_datafusion;
@@ -112,7 +112,7 @@ fn iso8601_type(fields: &[FieldRef]) -> Result<FieldRef> {
 
 /// Formats timestamps as `2017-07-14T02:40:00.000Z` or `…+0800`, with `digits_min` decimals or as many as are needed.
 fn to_iso8601(call: &Call<'_>, args: &[ArrayRef], digits_min: usize) -> Result<ArrayRef> {
-    let times = to_timestamps(call, &args[0])?;
+    let times = to_finite_timestamps(call, &args[0])?;
     // An offset that was asked for is printed even if it is zero.
     let zones = match args.get(1) {
         Some(names) => {
@@ -255,9 +255,8 @@ fn unit_nanos(array: &ArrayRef) -> Result<Option<i64>> {
 /// Implements `timediff(a, b[, unit])`, which returns `a - b` as a whole number of `unit`. The default unit is the
 /// precision of the timestamp `a` (ms, µs or ns).
 fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef> {
-    args.iter().try_for_each(check_finite)?;
-    let a = to_timestamps(call, &args[0])?;
-    let b = to_timestamps(call, &args[1])?;
+    let a = to_finite_timestamps(call, &args[0])?;
+    let b = to_finite_timestamps(call, &args[1])?;
     let tick = 1_000_000_000 / a.per_second;
     let unit = match args.get(2) {
         Some(unit) => unit_nanos(unit)?.unwrap_or(tick),
@@ -275,8 +274,7 @@ fn timediff(call: &Call<'_>, args: &[ArrayRef], count: usize) -> Result<ArrayRef
 /// Implements `timetruncate(ts, unit[, use_current_timezone = 1])`. Weeks start on Thursday, the weekday of the Unix
 /// epoch.
 fn timetruncate(call: &Call<'_>, args: &[ArrayRef], result: &FieldRef) -> Result<ArrayRef> {
-    check_finite(&args[0])?;
-    let moments = to_timestamps(call, &args[0])?;
+    let moments = to_finite_timestamps(call, &args[0])?;
     let Some(unit) = args.get(1).map(unit_nanos).transpose()?.flatten() else {
         return exec_err!("timetruncate() requires a timestamp and a unit");
     };

@@ -11,7 +11,7 @@ use datafusion::error::DataFusionError;
 use datafusion::logical_expr::{ScalarUDF, TypeSignature};
 use model::error;
 
-use super::{is_infinite, per_second, to_local, to_utc};
+use super::{Timestamps, is_infinite, per_second, to_local, to_timestamps, to_utc};
 use crate::pg::batch_function::{BatchFunction, plain_field};
 use crate::pg::scalar::Call;
 use sql_context::error::to_datafusion;
@@ -39,6 +39,13 @@ pub(crate) fn check_finite(values: &ArrayRef) -> Result<()> {
         return Ok(());
     }
     crate::to_numbers::<Int64Type>(values)?.iter().flatten().try_for_each(|ticks| require_finite(ticks).map(drop))
+}
+
+/// Converts an argument to timestamps, or fails with 22008 if one of them is infinite.
+pub(in crate::pg) fn to_finite_timestamps(call: &Call<'_>, values: &ArrayRef) -> Result<Timestamps> {
+    let times = to_timestamps(call, values)?;
+    times.ticks.iter().flatten().try_for_each(|ticks| require_finite(ticks).map(drop))?;
+    Ok(times)
 }
 
 /// Returns the ticks of a timestamp, or fails with 22008 if it is infinite.
