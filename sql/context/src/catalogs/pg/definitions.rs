@@ -126,6 +126,7 @@ fn cast_totals(context: &CatalogContext, view: &View) -> Option<View> {
         let Some(column) = target.columns.iter().find(is_total) else { continue };
         // The text of a double has all its digits, whereas a cast keeps 15.
         let casts = if column.data_type.is_float() { "::text::numeric" } else { "::numeric" };
+        // Without the parentheses, a stream that is attached to the view again would take the column for an enum.
         *item = SelectItem::ExprWithAlias { expr: parse_expression(&format!("({name}){casts}")).ok()?, alias };
     }
     Some(View { query: query.to_string(), ..view.clone() })

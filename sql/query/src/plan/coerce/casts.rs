@@ -65,6 +65,16 @@ fn print_as_name(coercer: &Coercer<'_>, text: Expr) -> Result<Expr> {
     Ok(Expr::ScalarFunction(conversion))
 }
 
+/// Converts a timestamp to its number of ticks. After a cast, the number has the unit of the type that was named,
+/// whichever digits the time has.
+fn count_ticks(coercer: &Coercer<'_>, time: Expr, unit: TimeUnit, zone: Option<Arc<str>>) -> Expr {
+    if unit == TimeUnit::Nanosecond && (is_cast(&time) || !varies_by_row(&time)) {
+        return to_ticks(call(&FLOOR_TO_MICROS, vec![time]), &DataType::Timestamp(TimeUnit::Microsecond, zone));
+    }
+    let unit = coercer.tick_unit(&time, unit);
+    to_ticks(time, &DataType::Timestamp(unit, zone))
+}
+
 impl Coercer<'_> {
     /// Rewrites an explicit cast so that it behaves as in PostgreSQL.
     pub(super) fn coerce_cast(&self, cast: Cast) -> Result<Expr> {
@@ -119,14 +129,7 @@ impl Coercer<'_> {
         if let DataType::Timestamp(unit, zone) = &from.arrow
             && to.arrow.is_integer()
         {
-            // After a cast, the number has the unit of the type that was named, whichever digits the time has.
-            let (time, unit) = match *cast.expr {
-                time if has_nanos(&from.arrow) && (is_cast(&time) || !varies_by_row(&time)) => {
-                    (call(&FLOOR_TO_MICROS, vec![time]), TimeUnit::Microsecond)
-                }
-                time => (time.clone(), self.tick_unit(&time, *unit)),
-            };
-            return Ok(conversion(to_ticks(time, &DataType::Timestamp(unit, zone.clone())), to.pg, to.arrow));
+            return Ok(conversion(count_ticks(self, *cast.expr, *unit, zone.clone()), to.pg, to.arrow));
         }
 
         // Arrow's casts differ from PostgreSQL's in the following cases, so they use our own conversion.
