@@ -63,7 +63,9 @@ impl Grammar {
             ("OVER (ORDER BY k ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW)", ""),
         ]);
         // An average can have other trailing zeros than in PostgreSQL.
-        let total = self.pick(&["sum(a) $ / 2 * 2 = sum(a) $", "sum(a) $", "trim_scale(avg(a) $)"]).replace('$', over);
+        let totals =
+            ["sum(a) $ / 2 * 2 = sum(a) $", "sum(a) $", "sum(a) $::bigint", "trim_scale(avg(a) $)", "avg(a) $::float8"];
+        let total = self.pick(&totals).replace('$', over);
         format!("SELECT 'exactly ' || ({total}) FROM {} {group}", self.extreme_integers(5))
     }
 
