@@ -20,7 +20,8 @@ expect.set_options(timeout=30_000)
 
 @functools.cache
 def launch_browser():
-    name = os.environ.get("CHROMIUM", "chromium")
+    # The shell has no windows or toolbars, and needs half the processor time of the whole browser.
+    name = os.environ.get("CHROMIUM", "chromium-headless-shell")
     executable = shutil.which(name)
     if executable is None:
         raise FileNotFoundError(f"{name} was not found: run `scripts/setup test`, or set CHROMIUM")
