@@ -27,7 +27,8 @@ async fn run_on_one_server(modules: &[&str]) {
 
 #[tokio::test]
 async fn the_tutorial_works_in_chromium() {
-    run_on_one_server(&["test_tutorial"]).await;
+    let tutorials = tests::sample(["test_tutorial.WesternTutorialTest", "test_tutorial.TutorialTest"], 0);
+    run_on_one_server(&Vec::from_iter(tutorials.chain(["test_tutorial.FirstStepsTest"]))).await;
 }
 
 #[tokio::test]

@@ -178,7 +178,7 @@ async fn stages_stop_on_all_dnodes() {
         "SELECT max(v + x) FROM m, n",
         "SELECT count(*) FROM m a JOIN m b ON a.k = b.k AND a.v + b.v < 0",
     ];
-    for join in joins {
+    for join in tests::sample(joins, 2) {
         let plan = column(&observer, &format!("EXPLAIN {join}")).await.join("\n");
         assert!(plan.contains("dnodes=[1, 2, 3]"), "{plan}");
         let sql = format!("SET distributed_rows_min = 0; {join}");

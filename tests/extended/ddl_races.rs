@@ -162,7 +162,7 @@ async fn reads_beside_ddl_on_one_dnode() {
 #[tokio::test]
 async fn reads_beside_ddl_on_three_dnodes() {
     let cluster = Cluster::start(3).await;
-    for (number, migration) in MIGRATIONS.iter().enumerate() {
+    for (number, migration) in tests::sample(MIGRATIONS.iter().enumerate(), 1) {
         migration.race(&cluster.servers, &format!("d{number}"), "SET plan_cache = on");
     }
     MIGRATIONS[0].race(&cluster.servers, "stages", "SET distributed_rows_min = 0");

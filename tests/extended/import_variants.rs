@@ -81,8 +81,9 @@ async fn variants_give_the_same_rows_in_new_and_existing_tables() {
     let fixture = ImportFixture::start().await;
     for (index, variant) in list_variants().into_iter().enumerate() {
         fixture.write("in.csv", variant);
-        assert_clean_rows(&fixture, &format!("t{index}"), "").await;
-        assert_clean_rows(&fixture, "t0", "").await;
+        for table in tests::sample([&format!("t{index}"), "t0"], index % 2) {
+            assert_clean_rows(&fixture, table, "").await;
+        }
     }
     for variant in [edit(&[("time", "measured")]), edit(&[("time", "date;time"), (" 09", ";09"), (" 18", ";18")])] {
         fixture.write("in.csv", variant);

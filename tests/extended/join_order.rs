@@ -87,7 +87,7 @@ async fn reordered_joins_match_postgres() {
         load_tables(client);
         run_all(client, &format!("{finish}; UPDATE large SET name = 'n3', ref = 5 WHERE id > 5990"));
     }
-    let count = std::env::var("STATEMENTS").map_or(60, |count| count.parse().expect("a number"));
+    let count = std::env::var("STATEMENTS").map_or(tests::scaled(200), |count| count.parse().expect("a number"));
     let mut random = Random(7);
     let seeded = (0..count).map(|_| generate_query(&mut random));
     let mut differences = Vec::new();

@@ -164,9 +164,9 @@ async fn text_of_another_type_is_converted() {
     let clients = [server.connect("postgres").await, postgres.connect().await];
     let ports = [server.port, postgres.port];
     let mut wrong = Vec::new();
-    for (name, ..) in COLUMNS {
+    for (at, (name, ..)) in COLUMNS.into_iter().enumerate() {
         for (oid, value) in TEXTS {
-            for table in ["w", "p"] {
+            for table in tests::sample(["w", "p"], at % 2) {
                 let mut both = [String::new(), String::new()];
                 for (at, client) in clients.iter().enumerate() {
                     let port = ports[at];

@@ -109,7 +109,7 @@ async fn retried_delete_recomputes_subqueries() {
     let (server, client) = start_connected().await;
     client.batch_execute("CREATE TABLE c (id INT PRIMARY KEY, v INT)").await.expect("made");
     let other = server.connect("postgres").await;
-    for round in 0..40 {
+    for round in 0..tests::scaled(100) {
         client.batch_execute("INSERT INTO c VALUES (1, 0)").await.expect("inserted");
         let updates = async {
             let mut value = 0;

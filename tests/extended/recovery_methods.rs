@@ -1,5 +1,5 @@
-//! Takes the recovery fixture through every recovery method. After each of its steps the server is killed, and its
-//! replacement runs the next step.
+//! Takes the recovery fixture through every recovery method. After each round of steps the server is killed, and its
+//! replacement runs the next round. At full size, a round is a single step.
 //!
 //! `STORE_URL` selects an empty S3 prefix instead of a folder. `STEP` runs only the step with that index.
 
@@ -9,6 +9,7 @@ use tests::fixtures::recovery::{SETUP, STEPS, Step};
 use tests::fixtures::site::Site;
 use tests::fixtures::statements::{now, run, run_each, wait_for_row};
 use tests::{Options, Server};
+use tokio_postgres::Client;
 
 #[derive(Clone, Copy, Debug)]
 enum Method {
@@ -65,12 +66,12 @@ impl Drill<'_> {
         Some(second)
     }
 
-    /// Runs a step, kills the primary as soon as the method promises to have it, and returns the replacement.
-    async fn run(&self, mut primary: Server, step: &Step) -> Server {
+    /// Runs steps, kills the primary as soon as the method promises to have them, and returns the replacement.
+    async fn run(&self, mut primary: Server, steps: &[Step]) -> Server {
         let second = self.protect(&primary).await;
         let client = primary.connect("d").await;
         let url = &self.url;
-        run_each(&client, &step.changes.replace("$store", url)).await;
+        run_steps(&client, steps, url).await;
         let recovery = match self.method {
             Method::Restart | Method::RemoteWal => String::new(),
             Method::SyncPair => "TAKE OVER FORCE; DROP REPLICA ALL FORCE".to_owned(),
@@ -105,6 +106,18 @@ async fn create_database(server: &Server, replicas: usize) {
     run_each(&server.connect("d").await, SETUP).await;
 }
 
+/// Divides steps into rounds. Returns each round with all steps up to its end.
+fn list_rounds(steps: &[Step]) -> impl Iterator<Item = (&[Step], &[Step])> {
+    let size = steps.len().div_ceil(tests::scaled(steps.len()).max(2));
+    steps.chunks(size).enumerate().map(move |(at, round)| (round, &steps[..at * size + round.len()]))
+}
+
+async fn run_steps(client: &Client, steps: &[Step], store: &str) {
+    for step in steps {
+        run_each(client, &step.changes.replace("$store", store)).await;
+    }
+}
+
 async fn verify(server: &Server, steps: &[Step]) {
     for step in steps {
         step.verify(&server.connect("d").await).await;
@@ -117,10 +130,10 @@ async fn check_method(method: Method) {
     let steps = std::env::var("STEP").map_or(STEPS, |at| &STEPS[at.parse().expect("an index")..][..1]);
     let mut server = site.start("first", &[&site.write_key()]).await;
     create_database(&server, 1).await;
-    for (at, step) in steps.iter().enumerate() {
+    for (at, (round, done)) in list_rounds(steps).enumerate() {
         let name = format!("{method:?}{at}");
-        server = Drill { site: &site, method, url: format!("{store}/{name}"), name }.run(server, step).await;
-        verify(&server, &steps[..=at]).await;
+        server = Drill { site: &site, method, url: format!("{store}/{name}"), name }.run(server, round).await;
+        verify(&server, done).await;
         let risks = tests::fixtures::statements::query_lines(&server.connect("d").await, "SHOW RISKS").await.concat();
         assert!(risks.contains("The server's account and root"), "{risks}");
     }
@@ -181,10 +194,10 @@ async fn failover() {
     let options = Options::default().set(&format!("backup_dir={}", site.path("store").display()));
     let mut cluster = Cluster::start_with(3, |_| options.clone()).await;
     create_database(&cluster.servers[0], 3).await;
-    for (at, step) in STEPS.iter().enumerate() {
-        run_each(&cluster.servers[at % 3].connect("d").await, &step.changes.replace("$store", &site.url())).await;
+    for (at, (round, done)) in list_rounds(STEPS).enumerate() {
+        run_steps(&cluster.servers[at % 3].connect("d").await, round, &site.url()).await;
         cluster.servers[at % 3].kill();
-        verify(&cluster.servers[(at + 1) % 3], &STEPS[..=at]).await;
+        verify(&cluster.servers[(at + 1) % 3], done).await;
         cluster.servers[at % 3] = cluster.start_dnode(at % 3).await;
     }
 }

@@ -63,8 +63,9 @@ async fn transfers_keep_their_sum_through_a_failover() {
     }));
     let reader = async {
         let client = cluster.servers[0].connect("d").await;
-        for round in 0..16 {
-            if round == 8 {
+        let rounds_before_failover = tests::scaled(8).max(2);
+        for round in 0..2 * rounds_before_failover {
+            if round == rounds_before_failover {
                 leader.kill();
                 transfers.set(0);
             }
@@ -72,7 +73,7 @@ async fn transfers_keep_their_sum_through_a_failover() {
             for report in REPORTS {
                 assert_eq!(eventually(async || try_sum(&client, report).await).await, 0, "{report}");
             }
-            if round % 8 == 5 {
+            if round % rounds_before_failover == 1 {
                 assert_eq!(eventually(async || try_sum_of_dump(&cluster.servers[1]).await).await, 0);
             }
         }

@@ -89,7 +89,9 @@ async fn check_precision(precision: &str, per_second: i64, zones: &[&str]) {
         for client in &both {
             run(client, &format!("SET TIME ZONE '{zone}'")).await;
         }
-        for key in KEYS.into_iter().chain(MILLISECOND_KEYS.into_iter().filter(|_| precision == "ms")) {
+        let keys = KEYS.into_iter().chain(MILLISECOND_KEYS.into_iter().filter(|_| precision == "ms"));
+        // Each precision gets another sample.
+        for key in tests::sample(keys, per_second.ilog10() as usize) {
             let query = format!("SELECT {key}, count(*), sum(v), max(ts) FROM m WHERE {RECENT} GROUP BY 1 ORDER BY 1");
             let plan = query_lines(&both[0], &format!("EXPLAIN {query}")).await.join("\n");
             assert!(plan.contains("VgroupAggregateExec"), "{zone}: {query}\n{plan}");

@@ -6,7 +6,7 @@ use tests::{Options, Server, cells, start_connected};
 use tokio_postgres::Client;
 
 /// The number of random histories, and of statements in each one's transaction.
-const HISTORIES: u64 = 30;
+const HISTORIES: usize = 60;
 const STATEMENTS: usize = 14;
 
 /// A linear congruential generator (Knuth's MMIX), so that a seed always gives the same history.
@@ -59,7 +59,8 @@ async fn transaction_changes_own_inserts_and_no_others() {
     let theirs = SessionPair { inside: postgres.connect().await, other: postgres.connect().await };
     let both = [&ours, &theirs];
     let mut changed = 0;
-    for seed in 0..HISTORIES {
+    let histories = tests::scaled(HISTORIES);
+    for seed in 0..histories as u64 {
         let mut random = Random(seed);
         let mut savepoints = 0;
         let mut history = Vec::new();
@@ -104,7 +105,7 @@ async fn transaction_changes_own_inserts_and_no_others() {
         let told = history.join("\n  ");
         assert_eq!(fetch_rows(&ours.other).await, fetch_rows(&theirs.other).await, "after history {seed}:\n  {told}");
     }
-    assert!(changed > 50, "only {changed} changes met rows");
+    assert!(changed > histories, "only {changed} changes met rows");
 }
 
 #[tokio::test]

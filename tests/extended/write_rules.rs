@@ -59,7 +59,7 @@ fn random_statement(random: &mut Random) -> String {
 async fn seeded_history_matches_postgres() {
     let comparison = Comparison::start(SCHEMA).await;
     let mut random = Random(2);
-    for step in 0..std::env::var("STATEMENTS").map_or(1000, |count| count.parse().expect("a number")) {
+    for step in 0..std::env::var("STATEMENTS").map_or(tests::scaled(2000), |count| count.parse().expect("a number")) {
         assert_eq!(comparison.difference(&random_statement(&mut random)).await, None, "step {step}");
     }
 }

@@ -1,6 +1,6 @@
 //! The size of the tests that have many seeds, cases or queries. `TEST_PERCENT=100` runs them in full.
 
-const DEFAULT_PERCENT: usize = 20;
+const DEFAULT_PERCENT: usize = 10;
 
 fn read_percent() -> usize {
     let Ok(text) = std::env::var("TEST_PERCENT") else { return DEFAULT_PERCENT };

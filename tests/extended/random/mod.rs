@@ -219,10 +219,14 @@ async fn stored_queries() {
 
 #[tokio::test]
 async fn selective_queries() {
-    let Range { start, end } = read_seeds(600);
-    let middle = end - (end - start) / 4;
     let options = with_partitions(2).set("query_batch_rows=500");
-    check_queries_on(selective::list_statements, &options, start..middle, selective::generate).await;
+    check_queries_on(selective::list_statements, &options, read_seeds(450), selective::generate).await;
+}
+
+#[tokio::test]
+async fn selective_queries_in_stages() {
+    let seeds = read_seeds(150);
+    let options = with_partitions(2).set("query_batch_rows=500");
 
     // With another release as the first dnode, the cluster stays at its feature level.
     let old = std::env::var_os("OLD").map(PathBuf::from);
@@ -232,10 +236,10 @@ async fn selective_queries() {
         options
     };
     let cluster = Cluster::start_with(3, choose_options).await;
-    load_databases(&cluster.servers[1], selective::list_statements, &(middle..end), None).await;
+    load_databases(&cluster.servers[1], selective::list_statements, &seeds, None).await;
     for coordinator in cluster.servers[usize::from(old.is_none())..2].iter().rev() {
         let setting = "distributed_rows_min = 0";
-        check_server(coordinator, setting, selective::list_statements, middle..end, selective::generate).await;
+        check_server(coordinator, setting, selective::list_statements, seeds.clone(), selective::generate).await;
     }
 }
 
@@ -253,9 +257,10 @@ async fn restarts() {
         (subqueries::list_statements, subqueries::generate),
         (selective::list_statements, selective::generate),
     ];
-    for ((dataset, generate), first) in grammars.into_iter().zip((start..end).step_by(share as usize)) {
+    for (at, (dataset, generate)) in grammars.into_iter().enumerate() {
+        let first = start + share * at as u64;
         let middle = first + share / 2;
-        for (moment, seeds) in [("input", first..middle), ("output", middle..first + share)] {
+        for (moment, seeds) in tests::sample([("input", first..middle), ("output", middle..first + share)], at % 2) {
             let options = with_partitions(2).env("FAILPOINTS", &format!("query.restart=return({moment})"));
             let server = check_queries_on(dataset, &options, seeds, generate).await;
             let runs = "CREATE SEQUENCE runs; CREATE TABLE one (n int); INSERT INTO one VALUES (1)";
