@@ -43,6 +43,28 @@ async fn selective_queries_decode_no_more_of_a_longer_history() {
 }
 
 #[tokio::test]
+async fn cached_plan_of_a_join_reads_only_the_partners() {
+    const ROWS: i64 = 40_000;
+    let server = Server::start_temporary(&Options::default()).await;
+    let mut client = RawClient::connect(server.port, "postgres");
+    let statements = format!(
+        "CREATE TABLE customers (id int PRIMARY KEY, email text UNIQUE);
+        CREATE TABLE orders (id int PRIMARY KEY, customer int, total int); CREATE INDEX ON orders (customer);
+        INSERT INTO customers SELECT n, 'user' || n FROM generate_series(1, 1000) g (n);
+        INSERT INTO orders SELECT n, n / 40, n * 7919 % 1009 FROM generate_series(1, {ROWS}) g (n);
+        FLUSH DATABASE postgres"
+    );
+    statements.split(';').for_each(|statement| run_all(&mut client, statement));
+
+    let query =
+        "SELECT o.id, total FROM customers c JOIN orders o ON customer = c.id WHERE email = 'user77' ORDER BY 1";
+    // The first run builds the indexes.
+    run_all(&mut client, query);
+    let decoded: Vec<i64> = (0..5).map(|_| count_once(&server, &mut client, query)).collect();
+    assert!(decoded.iter().all(|values| *values < ROWS), "{decoded:?}");
+}
+
+#[tokio::test]
 async fn a_few_deleted_rows_do_not_make_a_filter_decode_all_columns() {
     const ROWS: i64 = 60_000;
     let server = Server::start_temporary(&Options::default()).await;

@@ -16,11 +16,15 @@ use std::task::{Poll, ready};
 
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, Statistics};
+use datafusion::config::ConfigOptions;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{OrderingRequirements, PhysicalExprRef};
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::execution_plan::CardinalityEffect;
 use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::filter_pushdown::{
+    ChildPushdownResult, FilterDescription, FilterPushdownPhase, FilterPushdownPropagation,
+};
 use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -111,6 +115,9 @@ impl ExecutionPlan for CheckpointExec {
         child_stats_requests(partition: Option<usize>) -> Vec<ChildStats>;
         cardinality_effect() -> CardinalityEffect;
         fetch() -> Option<usize>;
+        gather_filters_for_pushdown(
+            phase: FilterPushdownPhase, filters: Vec<PhysicalExprRef>, config: &ConfigOptions
+        ) -> Result<FilterDescription>;
     }
 
     fn downcast_delegate(&self) -> Option<&dyn ExecutionPlan> {
@@ -137,6 +144,18 @@ impl ExecutionPlan for CheckpointExec {
 
     fn with_fetch(&self, limit: Option<usize>) -> Option<Plan> {
         self.operator.with_fetch(limit).map(|operator| Self::wrap(operator, self.rows_max))
+    }
+
+    /// A plan that runs again gets new filters for its joins, after it has got its checkpoints.
+    fn handle_child_pushdown_result(
+        &self,
+        phase: FilterPushdownPhase,
+        result: ChildPushdownResult,
+        config: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Plan>> {
+        let mut propagation = self.operator.handle_child_pushdown_result(phase, result, config)?;
+        propagation.updated_node = propagation.updated_node.map(|operator| Self::wrap(operator, self.rows_max));
+        Ok(propagation)
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
