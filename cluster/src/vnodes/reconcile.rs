@@ -196,6 +196,7 @@ impl VnodeManager {
                 // The catalog may have changed while the vnode was being opened.
                 if let Some(database) = self.context.catalog().database_by_id(vgroup.database) {
                     opened.shard.column_options().set(column_options(database));
+                    opened.shard.column_options().set_feature_level(self.context.catalog().level);
                 }
                 self.watch_flushes(&opened);
             }
@@ -413,9 +414,12 @@ impl VnodeManager {
         }
     }
 
-    /// Passes the column encoding options of each changed database to its vnodes.
+    /// Passes the feature level to all vnodes, and the column encoding options of each changed database to its vnodes.
     fn apply_column_options(&self, seen: &mut BTreeMap<DatabaseId, Arc<Database>>) {
         let catalog = self.context.catalog();
+        for replica in self.replicas.read().values() {
+            replica.shard.column_options().set_feature_level(catalog.level);
+        }
         for database in catalog.databases.values() {
             if seen.get(&database.id).is_some_and(|known| Arc::ptr_eq(known, database)) {
                 continue;

@@ -45,23 +45,29 @@ pub struct Coding {
     pub(crate) general: GeneralCompression,
     /// Whether floats may be stored as packed bit patterns. Runs have them, and log entries do not.
     pub(crate) packs_floats: bool,
+    /// Whether integers may be divided by a common factor. Only runs have these, once all dnodes can read them.
+    pub(crate) scales_integers: bool,
 }
 
 impl Default for Coding {
     fn default() -> Self {
-        Self { light: LightEncoding::Any, general: GeneralCompression::Needed, packs_floats: false }
+        Self::new(LightEncoding::Any, GeneralCompression::Needed)
     }
 }
 
 impl Coding {
+    const fn new(light: LightEncoding, general: GeneralCompression) -> Self {
+        Self { light, general, packs_floats: false, scales_integers: false }
+    }
+
     /// Derives the compression settings of a column from its own options, `wanted`, and the database's `COMP` level,
     /// `comp`. `last` is true for the final compaction of a time bucket, which may compress harder.
     #[must_use]
     pub fn from_options(wanted: Option<&Compression>, data_type: DataType, comp: u8, last: bool) -> Self {
         let usual = match (comp, last) {
-            (0, _) => Self { light: LightEncoding::Off, general: GeneralCompression::Off, packs_floats: false },
+            (0, _) => Self::new(LightEncoding::Off, GeneralCompression::Off),
             (1, _) | (_, false) => Self::default(),
-            _ => Self { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false },
+            _ => Self::new(LightEncoding::Any, GeneralCompression::Best),
         };
         let Some(wanted) = wanted else { return usual };
         let light = match wanted.encode.as_deref() {
@@ -78,7 +84,7 @@ impl Coding {
             (Some("tsz"), _) => GeneralCompression::Pco,
             (name, level) => GeneralCompression::Zstd(zstd_level(name.unwrap_or("lz4"), level.unwrap_or("medium"))),
         };
-        Self { light, general, packs_floats: false }
+        Self::new(light, general)
     }
 
     /// Returns the zstd level for numbers and booleans after the lightweight encoding, or `None` to skip zstd.
@@ -151,35 +157,32 @@ mod tests {
         let choose_coding = |encode, compress, level, comp, last| {
             Coding::from_options(Some(&wanted(encode, compress, level)), DataType::Int, comp, last)
         };
-        let plain = Coding { light: LightEncoding::Off, general: GeneralCompression::Off, packs_floats: false };
+        let plain = Coding::new(LightEncoding::Off, GeneralCompression::Off);
         assert_eq!(Coding::from_options(None, DataType::Int, 0, true), plain);
         assert_eq!(Coding::from_options(None, DataType::Int, 1, true), Coding::default());
         assert_eq!(Coding::from_options(None, DataType::Int, 2, false), Coding::default());
         assert_eq!(
             Coding::from_options(None, DataType::Int, 2, true),
-            Coding { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false }
+            Coding::new(LightEncoding::Any, GeneralCompression::Best)
         );
-        assert_eq!(
-            choose_coding("", "", "", 2, true),
-            Coding { light: LightEncoding::Any, general: GeneralCompression::Best, packs_floats: false }
-        );
+        assert_eq!(choose_coding("", "", "", 2, true), Coding::new(LightEncoding::Any, GeneralCompression::Best));
         assert_eq!(
             choose_coding("simple8b", "", "", 0, false),
-            Coding { light: LightEncoding::Frame, general: GeneralCompression::Off, packs_floats: false }
+            Coding::new(LightEncoding::Frame, GeneralCompression::Off)
         );
         assert_eq!(choose_coding("disabled", "disabled", "", 2, true), plain);
         assert_eq!(
             choose_coding("", "zstd", "high", 0, false),
-            Coding { light: LightEncoding::Off, general: GeneralCompression::Zstd(9), packs_floats: false }
+            Coding::new(LightEncoding::Off, GeneralCompression::Zstd(9))
         );
         assert_eq!(
             choose_coding("", "", "low", 2, true),
-            Coding { light: LightEncoding::Any, general: GeneralCompression::Zstd(-5), packs_floats: false }
+            Coding::new(LightEncoding::Any, GeneralCompression::Zstd(-5))
         );
         assert_eq!(choose_coding("", "", "disabled", 1, false), Coding::default());
         assert_eq!(
             choose_coding("delta-i", "tsz", "low", 1, false),
-            Coding { light: LightEncoding::Delta, general: GeneralCompression::Pco, packs_floats: false }
+            Coding::new(LightEncoding::Delta, GeneralCompression::Pco)
         );
         let float = Coding::from_options(Some(&wanted("delta-d", "", "")), DataType::Double, 1, false);
         assert_eq!(float, Coding::default());

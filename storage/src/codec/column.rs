@@ -21,8 +21,10 @@ use crate::codec::{Coding, Corrupt, ROWS_MAX, VECTOR_ROWS, bitset, float, int, t
 const FORMAT: u8 = 1;
 /// The format that allows compressing whole vectors with zstd, and integers with pco.
 const FORMAT_GENERAL: u8 = 2;
-/// The newest format, which also allows packed floats. The number 3 marks a column of row versions.
+/// The format that also allows packed floats. The numbers 3 and 5 mark columns of row versions.
 const FORMAT_PACKED: u8 = 4;
+/// The newest format, which also allows scaled integers.
+const FORMAT_SCALED: u8 = 6;
 pub(super) const ERROR_CONTEXT: &str = "column";
 
 const HAS_NULLS: u8 = 1;
@@ -62,13 +64,13 @@ pub(crate) fn encode_column_as(
         encode_cells(valid.as_ref(), absent.as_ref(), out);
         let rows = Rows { start: rows.start, len: rows.len(), valid };
         let first_value = out.len();
-        let general = encode_values(values, data_type, &rows, &mut coding, out);
+        let format = encode_values(values, data_type, &rows, &mut coding, out);
         match out.get(first_value).copied().filter(|_| data_type.is_float()) {
             Some(float::PACKED) => FORMAT_PACKED,
             Some(float::PCO) => FORMAT,
             // The text encoding applies zstd itself.
-            _ if general || !is_text(data_type) && try_zstd(start, &mut coding, out) => FORMAT_GENERAL,
-            _ => FORMAT,
+            _ if is_text(data_type) => format,
+            _ => try_zstd(start, format, &mut coding, out),
         }
     });
 }
@@ -88,20 +90,34 @@ pub(crate) fn encode_longs_as(values: &[i64], mut coding: Coding, out: &mut Vec<
     encode_vectors(values.len(), out, |rows, out| {
         let start = out.len();
         out.push(0);
-        let general = int::encode_as(&values[rows], LONG, coding, out);
-        if general || try_zstd(start, &mut coding, out) { FORMAT_GENERAL } else { FORMAT }
+        let format = encode_integers(&values[rows], LONG, coding, out);
+        try_zstd(start, format, &mut coding, out)
     });
 }
 
-/// Compresses a vector on which pco has gained nothing. If zstd gains nothing either, the rest of the column skips
-/// both.
-fn try_zstd(start: usize, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
+/// Encodes a vector of integers, and returns the column format that it needs.
+fn encode_integers(values: &[i64], width: Width, coding: Coding, out: &mut Vec<u8>) -> u8 {
+    let start = out.len();
+    int::encode_as(values, width, coding, out);
+    match out.get(start) {
+        Some(&int::PCO) => FORMAT_GENERAL,
+        Some(&int::SCALED) => FORMAT_SCALED,
+        _ => FORMAT,
+    }
+}
+
+/// Compresses a vector that needs `format`, unless pco has done so, and returns the format that it needs then. If zstd
+/// gains nothing either, the rest of the column skips both.
+fn try_zstd(start: usize, format: u8, coding: &mut Coding, out: &mut Vec<u8>) -> u8 {
+    if format == FORMAT_GENERAL {
+        return format;
+    }
     let is_compressed = coding.zstd_level().is_some_and(|level| compress_vector(start, level, *coding, out));
     // A constant or empty vector says nothing about the others.
     if !is_compressed && out.len() - start >= VECTOR_ROWS / 8 && coding.general == GeneralCompression::Best {
         coding.general = GeneralCompression::Needed;
     }
-    is_compressed
+    if is_compressed { format.max(FORMAT_GENERAL) } else { format }
 }
 
 /// Decodes `rows` of a column that has `total` cells.
@@ -280,16 +296,15 @@ fn is_text(data_type: DataType) -> bool {
     data_type.is_text() || matches!(data_type, binary_types!() | DataType::Json)
 }
 
-/// Encodes the non-null `values` of `rows` and appends them to `out`. Returns whether the chosen encoding requires the
-/// newer column format, [`FORMAT_GENERAL`].
-fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: &mut Coding, out: &mut Vec<u8>) -> bool {
+/// Encodes the non-null `values` of `rows` and appends them to `out`. Returns the column format that they need if
+/// they are integers, and otherwise [`FORMAT`].
+fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: &mut Coding, out: &mut Vec<u8>) -> u8 {
     let has_no_values = rows.valid.as_ref().is_some_and(|valid| valid.count_set_bits() == 0);
     if has_no_values {
-        return false;
+        return FORMAT;
     }
 
-    // Only an encoding of integers can require the newer format.
-    let mut ints = |values: &[i64], width: Width| int::encode_as(values, width, *coding, out);
+    let mut ints = |values: &[i64], width: Width| encode_integers(values, width, *coding, out);
     match data_type {
         timestamp_types!() | DataType::Time(_) | DataType::BigInt => {
             return ints(&rows.pick(&native_values::<i64>(values), |v| v), LONG);
@@ -336,7 +351,7 @@ fn encode_values(values: &dyn Array, data_type: DataType, rows: &Rows, coding: &
             text::encode(&picked, *coding, out);
         }
     }
-    false
+    FORMAT
 }
 
 /// Replaces the encoded vector in `out[start..]` with its zstd-compressed form, if that saves at least a sixteenth and
@@ -365,12 +380,17 @@ pub(super) fn decompress_column<'a>(
     total: usize,
     rows: &Range<usize>,
 ) -> Result<Cow<'a, [u8]>, Corrupt> {
-    if !matches!(bytes.first(), Some(&(FORMAT_GENERAL | FORMAT_PACKED))) {
+    if bytes.first() == Some(&FORMAT) {
         return Ok(Cow::Borrowed(bytes));
     }
+    let stored = vectors_of(bytes, total, rows)?;
+    if !stored.iter().any(|vector| vector.reader.rest().first().is_some_and(|cells| cells & ZSTD != 0)) {
+        return Ok(Cow::Borrowed(bytes));
+    }
+
     let mut vectors = Vec::new();
     let mut ends = Vec::with_capacity(ROWS_MAX / VECTOR_ROWS);
-    let mut stored = vectors_of(bytes, total, rows)?.into_iter().peekable();
+    let mut stored = stored.into_iter().peekable();
     for start in (0..total).step_by(VECTOR_ROWS) {
         if let Some(vector) = stored.next_if(|vector| vector.rows.start == start) {
             decompress_vector(vector.reader, &mut vectors)?;
@@ -424,8 +444,8 @@ pub(super) fn vectors_of<'a>(bytes: &'a [u8], total: usize, rows: &Range<usize>)
     );
     let mut reader = Reader::new(bytes, ERROR_CONTEXT);
     let format = reader.u8()?;
-    if ![FORMAT, FORMAT_GENERAL, FORMAT_PACKED].contains(&format) {
-        return Err(Corrupt::Format { place: ERROR_CONTEXT, found: format, known: FORMAT_PACKED });
+    if ![FORMAT, FORMAT_GENERAL, FORMAT_PACKED, FORMAT_SCALED].contains(&format) {
+        return Err(Corrupt::Format { place: ERROR_CONTEXT, found: format, known: FORMAT_SCALED });
     }
     let starts = (0..total).step_by(VECTOR_ROWS);
     let mut lengths = [0; ROWS_MAX / VECTOR_ROWS];

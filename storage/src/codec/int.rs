@@ -9,13 +9,15 @@
 //!   3 DELTA2      base, v[0], v[1]-v[0] zigzag | packed     DELTA applied to the differences
 //!   4 RUNS        runs varint | values | lengths            both in modes 0 to 3
 //!   5 DICTIONARY  entries varint | entries | codes          both in modes 0 to 3
-//!   6 PCO         length varint | pco standalone file       only in columns of format 2
+//!   6 PCO         length varint | pco standalone file       from column format 2 on
+//!   7 SCALED      factor zigzag | quotients                 in modes 0 to 5; from column format 6 on
 //! packed = width u8 | patches varint | position u16 × patches | high bits varint × patches | bit-packed offsets
 //! ```
 //!
 //! All arithmetic wraps, so unsigned 64-bit values are stored as the signed values with the same bits. An empty vector
 //! takes no bytes.
 
+use num_integer::Integer;
 use pco::ChunkConfig;
 use pco::standalone::{simple_compress, simple_decompress_into};
 
@@ -31,7 +33,8 @@ const DELTA: u8 = 2;
 const DELTA2: u8 = 3;
 const RUNS: u8 = 4;
 const DICTIONARY: u8 = 5;
-const PCO: u8 = 6;
+pub(super) const PCO: u8 = 6;
+pub(super) const SCALED: u8 = 7;
 const CENTRED: u8 = 0x10;
 
 /// The maximum number of distinct values for dictionary-encoding integers. With more, an index into the dictionary
@@ -80,9 +83,9 @@ pub(crate) fn encode(values: &[i64], out: &mut Vec<u8>) {
     encode_plan(values, plan, out);
 }
 
-/// Encodes integers like [`encode`], with the given compression settings. Returns whether they were compressed with
-/// pco, in which case the caller must write column format version 2.
-pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut Vec<u8>) -> bool {
+/// Encodes integers like [`encode`], with the given compression settings. These may allow the modes [`PCO`] and
+/// [`SCALED`], which need newer column formats.
+pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut Vec<u8>) {
     let start = out.len();
     match coding.light {
         _ if values.is_empty() => {}
@@ -91,19 +94,67 @@ pub(super) fn encode_as(values: &[i64], width: Width, coding: Coding, out: &mut 
         LightEncoding::Frame => encode_plan(values, plan_mode(values, FRAME, 0), out),
         LightEncoding::Delta => encode_plan(values, plan_differences(values), out),
     }
-    let light = out.len() - start;
-    let Some(level) = coding.pco_level().filter(|_| values.len() >= 64) else { return false };
-    let config = ChunkConfig::default().with_compression_level(level);
-    match simple_compress(values, &config) {
-        Ok(file) if coding.is_worthwhile(file.len() + 4, light) => {
-            out.truncate(start);
-            out.push(PCO);
-            put_varint(out, file.len() as u64);
-            out.extend_from_slice(&file);
-            true
-        }
-        _ => false,
+
+    // Scaling costs a multiplication for each value that is read, so it must save a good part of a large vector.
+    let unscaled = out.len() - start;
+    if coding.scales_integers
+        && coding.light == LightEncoding::Any
+        && unscaled * 2 > values.len()
+        && let Some(scaled) = encode_scaled(values).filter(|scaled| scaled.len() * 8 <= unscaled * 7)
+    {
+        out.truncate(start);
+        out.extend_from_slice(&scaled);
     }
+
+    if let Some(level) = coding.pco_level().filter(|_| values.len() >= 64)
+        && let Ok(file) = simple_compress(values, &ChunkConfig::default().with_compression_level(level))
+        && coding.is_worthwhile(file.len() + 4, out.len() - start)
+    {
+        out.truncate(start);
+        out.push(PCO);
+        put_varint(out, file.len() as u64);
+        out.extend_from_slice(&file);
+    }
+}
+
+/// Encodes integers as multiples of their greatest common divisor, such as 1,000 for times in microseconds from a clock
+/// with milliseconds. Returns `None` if they have none above 1.
+fn encode_scaled(values: &[i64]) -> Option<Vec<u8>> {
+    let mut factor = 0_u64;
+    for value in values.iter().map(|value| value.unsigned_abs()) {
+        if !value.is_multiple_of(factor) {
+            factor = factor.gcd(&value);
+        }
+        if factor == 1 {
+            return None;
+        }
+    }
+    let factor = i64::try_from(factor).ok().filter(|factor| *factor > 1)?;
+
+    let mut out = vec![SCALED];
+    put_zigzag(&mut out, factor);
+    encode(&Vec::from_iter(values.iter().map(|value| value / factor)), &mut out);
+    Some(out)
+}
+
+/// Reads the start of a vector in the mode [`SCALED`], up to its quotients.
+fn read_factor(reader: &mut Reader<'_>) -> Result<i64, Corrupt> {
+    reader.u8()?;
+    let factor = reader.zigzag()?;
+    if reader.rest().first() == Some(&SCALED) {
+        return Err(reader.damaged("a vector is scaled twice"));
+    }
+    Ok(factor)
+}
+
+fn decode_scaled(reader: &mut Reader<'_>, total: usize, values: &mut [i64]) -> Result<(), Corrupt> {
+    let factor = read_factor(reader)?;
+    decode_first(reader, total, values)?;
+    vectorize(
+        #[inline(always)]
+        move || values.iter_mut().for_each(|value| *value = value.wrapping_mul(factor)),
+    );
+    Ok(())
 }
 
 /// Stores every value with the full bit width of its type.
@@ -165,6 +216,7 @@ pub(super) fn decode_first(reader: &mut Reader<'_>, total: usize, values: &mut [
         Some(&RUNS) => decode_runs,
         Some(&DICTIONARY) => decode_dictionary,
         Some(&PCO) => decode_pco,
+        Some(&SCALED) => return decode_scaled(reader, total, values),
         _ => return decode_plain(reader, total, values),
     };
     if values.len() == total {
@@ -196,11 +248,12 @@ pub(super) fn even_spacing(bytes: &[u8]) -> Option<(i64, i64)> {
 /// this; others give `None`.
 pub(super) fn first(bytes: &[u8]) -> Option<i64> {
     let mut reader = Reader::new(bytes, "integer vector");
+    let factor = if bytes.first() == Some(&SCALED) { read_factor(&mut reader).ok()? } else { 1 };
     let mode = reader.u8().ok()? & !CENTRED;
     let base = reader.zigzag().ok()?;
     match mode {
-        CONSTANT => Some(base),
-        DELTA | DELTA2 => reader.zigzag().ok(),
+        CONSTANT => base.checked_mul(factor),
+        DELTA | DELTA2 => reader.zigzag().ok()?.checked_mul(factor),
         _ => None,
     }
 }
@@ -218,6 +271,7 @@ pub(super) fn describe(mode: u8) -> &'static str {
         (RUNS, _) => "runs",
         (DICTIONARY, _) => "dictionary",
         (PCO, _) => "pco",
+        (SCALED, _) => "scaled",
         _ => "unknown",
     }
 }

@@ -37,7 +37,7 @@ pub(crate) const TYPES: [DataType; 21] = [
 ];
 
 /// The number of value distributions that [`integer`] can generate.
-const SHAPES: u8 = 9;
+const SHAPES: u8 = 11;
 
 /// Generates the value of one row in the distribution `shape`.
 fn integer(shape: u8, row: usize, random: &mut StdRng) -> i128 {
@@ -54,6 +54,8 @@ fn integer(shape: u8, row: usize, random: &mut StdRng) -> i128 {
         5 => [7, -1_000_000_007, 123_456_789_012, 0][random.random_range(0..4)],
         6 => (steps / 100) % 5,
         7 => [0, -1, 1, i128::MIN, i128::MAX, i128::from(i64::MIN), i128::from(i64::MAX)][random.random_range(0..7)],
+        9 => (1_700_000_000_000 + steps * 1000 + random.random_range(0..200)) * 1000,
+        10 => random.random_range(-512..512_i128) << 54,
         _ => random.random(),
     }
 }
@@ -226,7 +228,8 @@ proptest! {
         let name = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let (encode, compress, level) = (name(ENCODES[encode]), name(COMPRESSES[compress]), name(LEVELS[level]));
         let wanted = model::schema::Compression { encode, compress, level };
-        let coding = Coding { packs_floats: last, ..Coding::from_options(Some(&wanted), data_type, comp, last) };
+        let coding = Coding::from_options(Some(&wanted), data_type, comp, last);
+        let coding = Coding { packs_floats: last, scales_integers: seed % 4 > 0, ..coding };
         let nulls = (null > 0).then(|| NullBuffer::new(!&bits(rows, null, seed ^ 1)));
         let absent = (null > 1).then(|| bits(rows, null, seed ^ 2));
         let values = column(data_type, shape, rows, nulls, seed);
@@ -345,7 +348,7 @@ fn newer_formats_and_encodings_are_rejected() {
     encode_longs(&[1, 2, 3], &mut bytes);
     bytes[0] = 9;
     let error = decode_longs(&bytes, 3, 0..3).unwrap_err();
-    assert_eq!(error.to_string(), "column has format version 9, but this server supports only versions up to 4");
+    assert_eq!(error.to_string(), "column has format version 9, but this server supports only versions up to 6");
     (bytes[0], bytes[3]) = (1, 0x0e);
     let error = decode_longs(&bytes, 3, 0..3).unwrap_err();
     assert_eq!(error.to_string(), "integer vector has encoding 14, which this server does not support");
@@ -430,6 +433,35 @@ fn computed_doubles_are_packed_if_the_coding_allows_it() {
         super::numbers::decode_numbers(&bytes, 3000, 5..2900, &mut decoded).unwrap();
         assert_eq!(decoded.values(), &values[5..2900]);
     }
+}
+
+#[test]
+fn milliseconds_cost_the_same_in_a_column_of_microseconds() {
+    let random = &mut StdRng::seed_from_u64(1);
+    let millis: Vec<i64> =
+        (0..4096).map(|row| 1_700_000_000_000 + row * 15_000 + random.random_range(0..900)).collect();
+    let micros: Vec<i64> = millis.iter().map(|time| time * 1000).collect();
+    let encode = |times: &[i64], scales_integers| {
+        let mut bytes = Vec::new();
+        let coding = Coding::from_options(None, DataType::Timestamp, 2, true);
+        encode_longs_as(times, Coding { scales_integers, ..coding }, &mut bytes);
+        bytes
+    };
+
+    let scaled = encode(&micros, true);
+    assert_eq!((scaled[0], encode(&micros, false)[0]), (6, 2));
+    assert!(
+        describe_column(&scaled, DataType::Timestamp, 4096).unwrap().iter().all(|part| part.starts_with("scaled "))
+    );
+    assert!(scaled.len() < encode(&millis, true).len() + 20);
+
+    // A short range still needs only one vector.
+    let keys = decode_keys(&scaled, 4096, Some(micros[2100]..=micros[2200])).unwrap();
+    assert_eq!(keys, Keys::Decoded { start: 2048, keys: micros[2048..3072].to_vec() });
+
+    // Evenly spaced times are still computed.
+    let even: Vec<i64> = (0..4096).map(|row| micros[0] + row * 1_000_000).collect();
+    assert!(matches!(decode_keys(&encode(&even, true), 4096, None).unwrap(), Keys::Even { .. }));
 }
 
 #[test]

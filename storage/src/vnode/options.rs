@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use model::schema::Compression;
@@ -64,11 +65,12 @@ pub struct VnodeOptions {
     pub unpaged_tables_max: usize,
 }
 
-/// The `ENCODE`, `COMPRESS` and `LEVEL` options of the columns that have any. They can change while a vnode is open,
-/// and clones share the same values.
+/// The `ENCODE`, `COMPRESS` and `LEVEL` options of the columns that have any, and the cluster's feature level. They can
+/// change while a vnode is open, and clones share the same values.
 #[derive(Clone, Debug, Default)]
 pub struct ColumnOptions {
     columns: Arc<RwLock<Columns>>,
+    feature_level: Arc<AtomicU32>,
 }
 
 type Columns = Arc<BTreeMap<(Suid, ColumnId), Compression>>;
@@ -79,6 +81,15 @@ impl ColumnOptions {
         if **self.columns.read() != columns {
             *self.columns.write() = Arc::new(columns);
         }
+    }
+
+    /// Allows the encodings that all dnodes of this feature level can read.
+    pub fn set_feature_level(&self, level: u32) {
+        self.feature_level.store(level, Ordering::Relaxed);
+    }
+
+    pub(crate) fn scales_integers(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= model::feature_level::RELEASE_2_0
     }
 
     /// Returns the current options.

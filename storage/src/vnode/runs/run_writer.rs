@@ -270,7 +270,7 @@ impl<'a> RunWriter<'a> {
             self.options.comp,
             self.header.is_final && !is_chunk_time,
         );
-        Coding { packs_floats: true, ..coding }
+        Coding { packs_floats: true, scales_integers: self.options.columns.scales_integers(), ..coding }
     }
 
     fn update_header(&mut self, suid: Suid, input: &BlockInput<'_>, bytes: u64) {

@@ -349,6 +349,23 @@ fn column_compression_options_are_applied() {
 }
 
 #[test]
+fn times_are_scaled_only_once_all_dnodes_can_read_that() {
+    let [old, new] = [model::feature_level::RELEASE_1_2, model::feature_level::RELEASE_2_0].map(|level| {
+        let options = VnodeOptions { duration_ticks: 1 << 40, maxrows: 4096, ..options() };
+        options.columns.set_feature_level(level);
+        let mut bench = CompactionFixture::open(&StorageEnv::in_memory(), Path::new("/memory/vnode"), options);
+        let rows = vec![[Cell::Int(7), Cell::Absent, Cell::Absent]; 4096];
+        let times = (0..4096).map(|row| (row * 1000 + row * row * row % 101) * 1000).collect();
+        bench.apply(chunk(SUID, vec![Target::Create(creation("t", 0).into())], Vec::new(), times, &rows));
+        bench.flush();
+        let inner = bench.vnode.inner.read();
+        inner.runs.values().flatten().map(|run| run.bytes()).sum::<u64>()
+    });
+    // A factor of 1,000 is worth ten bits.
+    assert!(old > new + 4096, "{old} and {new} bytes");
+}
+
+#[test]
 fn a_backfill_is_flushed_early_and_merged_once_it_has_ended() {
     let mut bench = TestVnode::new(StorageEnv::in_memory(), Path::new("/memory/vnode"));
     let to_table = || vec![Target::Create(creation("t", 0).into())];

@@ -84,7 +84,10 @@ fn relation(suid: u32, kind: RelationKind) -> Arc<Relation> {
 }
 
 fn options() -> VnodeOptions {
+    let columns = super::ColumnOptions::default();
+    columns.set_feature_level(model::feature_level::NEWEST);
     VnodeOptions {
+        columns,
         unpaged_tables_max: 2,
         duration_ticks: 100,
         merge_trigger: 3,
