@@ -147,10 +147,18 @@ fn cell_writer(array: &ArrayRef, target: &ColumnFormat) -> Result<CellWriter> {
         DataType::Float16 => cell_writer(&cast_array(array, &DataType::Float32)?, target),
         DataType::Float32 => Ok(float_writer::<datatypes::Float32Type>(array, target, |value| value)),
         DataType::Float64 => Ok(float_writer::<datatypes::Float64Type>(array, target, |value| value as f32)),
-        DataType::Decimal32(_, scale) => Ok(decimal_writer::<datatypes::Decimal32Type>(array, *scale, target)),
-        DataType::Decimal64(_, scale) => Ok(decimal_writer::<datatypes::Decimal64Type>(array, *scale, target)),
-        DataType::Decimal128(_, scale) => Ok(decimal_writer::<datatypes::Decimal128Type>(array, *scale, target)),
-        DataType::Decimal256(_, scale) => Ok(decimal_writer::<datatypes::Decimal256Type>(array, *scale, target)),
+        DataType::Decimal32(_, scale) => {
+            Ok(decimal_writer::<datatypes::Decimal32Type>(array, *scale, target, Into::into))
+        }
+        DataType::Decimal64(_, scale) => {
+            Ok(decimal_writer::<datatypes::Decimal64Type>(array, *scale, target, Into::into))
+        }
+        DataType::Decimal128(_, scale) => {
+            Ok(decimal_writer::<datatypes::Decimal128Type>(array, *scale, target, datatypes::i256::from_i128))
+        }
+        DataType::Decimal256(_, scale) => {
+            Ok(decimal_writer::<datatypes::Decimal256Type>(array, *scale, target, |value| value))
+        }
         DataType::Utf8 => text_writer(array.as_string::<i32>().clone(), target, |array, row| array.value(row)),
         DataType::LargeUtf8 => text_writer(array.as_string::<i64>().clone(), target, |array, row| array.value(row)),
         DataType::Utf8View => text_writer(array.as_string_view().clone(), target, |array, row| array.value(row)),
@@ -351,16 +359,17 @@ where
     }
 }
 
-fn decimal_writer<T>(array: &ArrayRef, scale: i8, target: &ColumnFormat) -> CellWriter
-where
-    T: ArrowPrimitiveType,
-    T::Native: std::fmt::Display,
-{
+fn decimal_writer<T: ArrowPrimitiveType>(
+    array: &ArrayRef,
+    scale: i8,
+    target: &ColumnFormat,
+    widen: fn(T::Native) -> datatypes::i256,
+) -> CellWriter {
     let shown = numeric::display_scale(array.data_type());
     let array = array.as_primitive::<T>().clone();
     let binary = target.binary && target.pg_type == PgType::NUMERIC;
     Box::new(move |row, out| {
-        let mut unscaled = array.value(row).to_string();
+        let mut unscaled = numeric::format_unscaled(widen(array.value(row)));
         let mut scale = scale;
         if shown != DisplayScale::Fixed {
             let digits = unscaled.trim_start_matches('-');

@@ -366,7 +366,7 @@ pub fn division_scale(left: (i256, NumericShape), right: (i256, NumericShape)) -
     };
     let displayed = |(value, shape): (i256, NumericShape)| match shape.display {
         DisplayScale::Fixed => shape.scale.into(),
-        display => displayed_digits(display, &value.wrapping_abs().to_string(), shape.scale.into()),
+        display => displayed_digits(display, &format_unscaled(value.wrapping_abs()), shape.scale.into()),
     };
     let (left_weight, left_first) = first(left);
     let (right_weight, right_first) = first(right);
@@ -416,6 +416,12 @@ pub fn parse(text: &str) -> Option<(i256, u8)> {
         ScalarValue::Decimal256(Some(value), _, scale) => Some((value, scale_digits(scale))),
         _ => None,
     }
+}
+
+/// Prints an unscaled value, in 128 bits if possible. Arrow prints every `i256` by way of a big integer.
+#[must_use]
+pub fn format_unscaled(value: i256) -> String {
+    value.to_i128().map_or_else(|| value.to_string(), |narrow| itoa::Buffer::new().format(narrow).to_owned())
 }
 
 /// Returns the number of decimal digits of a value. Zero has one digit.
