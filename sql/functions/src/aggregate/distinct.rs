@@ -1,4 +1,4 @@
-//! `sum(DISTINCT x)` and `avg(DISTINCT x)` as window functions. The planner removes DISTINCT from other calls.
+//! Sums, averages and variances with DISTINCT as window functions. The planner removes DISTINCT from other calls.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ pub(super) struct DistinctAccumulator {
     values: HashMap<ScalarValue, u64>,
     /// The heap memory owned by the values in bytes, excluding their slots in the set.
     bytes: usize,
-    /// Creates the accumulator that sums or averages the values.
+    /// Creates the accumulator that aggregates the values.
     inner: Box<dyn Fn() -> Result<Box<dyn Accumulator>> + Send + Sync>,
 }
 

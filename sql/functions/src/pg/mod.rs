@@ -54,7 +54,7 @@ pub use json::jsonb::{jsonb_scalar, operators as json_operators};
 pub use json::{encode_key as jsonb_ordering_key, json_field, ordering_key};
 use json::{jsonb, to_json};
 pub use lag_lead::varying_lag_lead;
-pub use math::{NORMALIZE_FLOAT, float_normalizer, float_nullif, number_negation};
+pub use math::{NORMALIZE_FLOAT, ROUNDING_POWER, float_normalizer, float_nullif, number_negation};
 pub use null_fields::NULL_FIELDS;
 pub use payloads::bytea_substring;
 pub use regexp::like::like_function;

@@ -59,10 +59,9 @@ pub fn overflow() -> datafusion::error::DataFusionError {
     to_datafusion(error!(NumericValueOutOfRange, "value overflows numeric format"))
 }
 
-fn underflow(quotient: NumericShape) -> datafusion::error::DataFusionError {
-    let error = error!(NumericValueOutOfRange, "value underflows numeric format");
-    let hint = format!("This quotient has {} decimals, and would be 0. Divide doubles instead.", quotient.scale);
-    to_datafusion(error.with_hint(hint))
+/// Returns error 22003 for a result that has no digit within the decimals of its type.
+pub(super) fn underflow(hint: String) -> datafusion::error::DataFusionError {
+    to_datafusion(error!(NumericValueOutOfRange, "value underflows numeric format").with_hint(hint))
 }
 
 pub(super) fn division_by_zero() -> datafusion::error::DataFusionError {
@@ -140,7 +139,10 @@ impl NumericOperator {
             _ if right.0 == i256::ZERO => Err(division_by_zero()),
             Operator::Modulo => aligned().and_then(|(a, b)| a.checked_rem(b).ok_or_else(overflow)),
             _ => match quotient(left, right, to)? {
-                i256::ZERO if left.0 != i256::ZERO => Err(underflow(to)),
+                i256::ZERO if left.0 != i256::ZERO => Err(underflow(format!(
+                    "This quotient has {} decimals, and would be 0. Divide doubles instead.",
+                    to.scale
+                ))),
                 result => Ok(result),
             },
         }

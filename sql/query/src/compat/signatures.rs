@@ -72,6 +72,7 @@ const SIGNATURES: &[Signature] = &[
     takes("get_byte get_bit", &[BYTEA, INT]),
     // Numbers
     takes("abs sign ceil ceiling floor sqrt cbrt exp ln log10 degrees radians power pow pg_sleep", &[FLOAT]),
+    takes(sql_functions::pg::ROUNDING_POWER, &[FLOAT]),
     takes("sin cos tan cot asin acos atan atan2 sinh cosh tanh asinh acosh atanh", &[FLOAT]),
     takes("sind cosd tand cotd asind acosd atand atan2d", &[FLOAT]),
     takes("log percentile_cont percentile_disc", &[FLOAT, Any]),

@@ -427,10 +427,10 @@ impl<'a> Lowering<'a> {
         self.origin = outer_origin;
         self.view_owners.pop();
 
-        // This comes last, because the other passes know `time_bucket` by its name.
-        if origin.bucket_name() != outer_origin.bucket_name() {
+        // This comes last, because the other passes know functions by their names.
+        if origin != outer_origin {
             let _ = syntax::visit::visit_expressions_mut(&mut query, |expr| {
-                origin.bind_bucket(expr);
+                origin.bind_function(expr, outer_origin);
                 ControlFlow::<()>::Continue(())
             });
         }

@@ -195,17 +195,19 @@ impl Expander<'_> {
         Ok(SqlFunction { body, ..function.clone() })
     }
 
-    /// If `expr` calls the built-in `time_bucket`, gives it the result type that it has in an old function.
-    fn bind_old_bucket(&self, expr: &mut Expr) -> Result<()> {
-        let Expr::Function(call) = expr else { return Ok(()) };
-        let parts = build::fold_name_parts(&call.name);
-        if parts.last().is_some_and(|name| name == "time_bucket")
-            && self.database.find_called_functions(self.path, &parts).is_empty()
-        {
+    /// If `expr` calls a built-in function, gives it the meaning that it has in a body of this origin.
+    fn bind_builtin(&self, expr: &mut Expr, origin: SqlOrigin) -> Result<()> {
+        if let Expr::Function(call) = expr {
+            let parts = build::fold_name_parts(&call.name);
+            if parts.last().is_none_or(|name| !origin.differs(SqlOrigin::Client, name))
+                || !self.database.find_called_functions(self.path, &parts).is_empty()
+            {
+                return Ok(());
+            }
             call.name.0.drain(..parts.len() - 1);
             crate::compat::order_named_arguments(expr)?;
-            SqlOrigin::Old.bind_bucket(expr);
         }
+        origin.bind_function(expr, SqlOrigin::Client);
         Ok(())
     }
 
@@ -287,8 +289,7 @@ impl Expander<'_> {
                 **right = mark_divisor(build::take(right));
                 Ok(())
             }
-            _ if is_old => self.bind_old_bucket(part),
-            _ => Ok(()),
+            _ => self.bind_builtin(part, if is_old { SqlOrigin::Old } else { SqlOrigin::Stored }),
         };
         let mut body = inline_function(name, &self.qualify_sequences(function)?, &arguments, &adapt_part)?;
         let (nodes, bytes) = measure_tree(&body);

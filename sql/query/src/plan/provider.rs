@@ -98,7 +98,8 @@ impl ContextProvider for StatementProvider<'_> {
 
     fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         syntax::budget::spend(1);
-        match if name == "time_bucket" { self.origin.bucket_name() } else { name } {
+        let name = self.origin.choose_function(name);
+        match name {
             DATE_BUCKET => return Some(Arc::new(sql_functions::pg::date_keeping_bucket())),
             INSTANT_BUCKET => return self.state.scalar_functions().get("time_bucket").cloned(),
             _ => {}

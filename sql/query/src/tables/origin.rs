@@ -3,8 +3,9 @@
 use model::catalog::View;
 use model::schema::Relation;
 use model::{Catalog, DataType, DatabaseId};
-use sqlparser::ast::{Expr, Ident};
-use syntax::build::fold_name_parts;
+use sql_functions::pg::ROUNDING_POWER;
+use sqlparser::ast::{BinaryOperator, Expr, Ident};
+use syntax::build::{self, fold_name_parts};
 
 /// The name of the `time_bucket` that returns a date for a date.
 pub(crate) const DATE_BUCKET: &str = "__date_bucket";
@@ -17,7 +18,7 @@ pub enum SqlOrigin {
     /// A client has just sent it.
     #[default]
     Client,
-    /// The catalog stores it.
+    /// The catalog stores it. In all such text, a tiny power is 0 instead of an error.
     Stored,
     /// It belongs to a table's definition or to an [old object](Catalog::is_old_object). In such stored text,
     /// `time_bucket` of a date is a `timestamptz`.
@@ -51,17 +52,34 @@ impl SqlOrigin {
         }
     }
 
-    /// Returns the name of the `time_bucket` that such text calls.
-    pub(crate) const fn bucket_name(self) -> &'static str {
-        if matches!(self, Self::Old) { INSTANT_BUCKET } else { DATE_BUCKET }
+    /// Returns the function that such text means by `name`.
+    pub(crate) fn choose_function(self, name: &str) -> &str {
+        match (self, name) {
+            (Self::Old, "time_bucket") => INSTANT_BUCKET,
+            (_, "time_bucket") => DATE_BUCKET,
+            (Self::Old | Self::Stored, "power" | "pow") => ROUNDING_POWER,
+            _ => name,
+        }
     }
 
-    /// If `expr` calls `time_bucket`, makes it keep its result type within text of another origin.
-    pub(crate) fn bind_bucket(self, expr: &mut Expr) {
-        if let Expr::Function(call) = expr
-            && fold_name_parts(&call.name) == ["time_bucket"]
-        {
-            call.name = Ident::new(self.bucket_name()).into();
+    /// Returns whether such text and `other` text mean different functions by `name`.
+    pub(crate) fn differs(self, other: Self, name: &str) -> bool {
+        self.choose_function(name) != other.choose_function(name)
+    }
+
+    /// If `expr` calls a function that depends on the origin, makes it keep its meaning within `outer` text.
+    pub(crate) fn bind_function(self, expr: &mut Expr, outer: Self) {
+        match expr {
+            Expr::Function(call)
+                if let [name] = fold_name_parts(&call.name).as_slice()
+                    && self.differs(outer, name) =>
+            {
+                call.name = Ident::new(self.choose_function(name)).into();
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::PGExp, right } if self.differs(outer, "power") => {
+                *expr = build::call(self.choose_function("power"), vec![build::take(left), build::take(right)]);
+            }
+            _ => {}
         }
     }
 }

@@ -25,6 +25,7 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility};
 use model::float_sum::CompensatedSum;
 
+use super::distinct::DistinctAccumulator;
 use super::sum::FloatTotal;
 use crate::checked::overflow_error;
 use crate::floats;
@@ -280,7 +281,7 @@ impl<P: PartialAggregate, F: Fn(&FrameQueue<P>) -> Result<ScalarValue> + Send + 
 }
 
 /// A wrapper around one of DataFusion's standard deviation or variance functions.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct VarianceFunction {
     builtin: Arc<AggregateUDF>,
     signature: Signature,
@@ -290,6 +291,13 @@ struct VarianceFunction {
 }
 
 impl VarianceFunction {
+    fn new_accumulator(&self, input: &DataType) -> Result<Box<dyn Accumulator>> {
+        if needs_exact_sums(input) {
+            return Ok(Box::new(self.new_exact_accumulator(input, 1)?));
+        }
+        Ok(Box::new(super::SingleGroup(variance::Variances::new(self.formula))))
+    }
+
     fn new_exact_accumulator(&self, input: &DataType, groups: usize) -> Result<ExactVariances> {
         Ok(ExactVariances::new(self.formula, input, self.return_type(std::slice::from_ref(input))?, groups))
     }
@@ -332,18 +340,16 @@ impl AggregateUDFImpl for VarianceFunction {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        match args.expr_fields[0].data_type() {
-            _ if args.is_distinct => self.builtin.inner().accumulator(args),
-            exact if needs_exact_sums(exact) => Ok(Box::new(self.new_exact_accumulator(exact, 1)?)),
-            _ => Ok(Box::new(super::SingleGroup(variance::Variances::new(self.formula)))),
+        let input = args.expr_fields[0].data_type();
+        if !args.is_distinct {
+            return self.new_accumulator(input);
         }
+        let (function, input) = (self.clone(), input.clone());
+        Ok(Box::new(DistinctAccumulator::new(move || function.new_accumulator(&input))))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        if args.is_distinct {
-            return self.builtin.inner().create_sliding_accumulator(args);
-        }
-        if needs_exact_sums(args.expr_fields[0].data_type()) {
+        if args.is_distinct || needs_exact_sums(args.expr_fields[0].data_type()) {
             return self.accumulator(args);
         }
         let conclusion = self.formula;

@@ -14,6 +14,7 @@ use model::error;
 
 use super::{FrameQueue, PartialAggregate, SlidingAccumulator};
 use crate::aggregate::{SingleGroup, passes_filter};
+use crate::checked::overflow_error;
 use crate::to_numbers;
 use sql_context::error::to_datafusion;
 
@@ -52,7 +53,8 @@ pub(super) fn all() -> impl Iterator<Item = AggregateUDF> {
 #[derive(Clone, Copy, Debug, Default)]
 struct VariableSums {
     sum: f64,
-    /// The sum of the squared distances from the mean.
+    /// The sum of the squared distances from the mean. It is NaN if a value is not finite, and infinite if this sum or
+    /// that of the values has overflowed.
     squares: f64,
     /// The variable's value if it is equal in all rows, and NaN otherwise. Used to report a variance of exactly zero
     /// for a constant variable, despite rounding errors.
@@ -60,6 +62,10 @@ struct VariableSums {
 }
 
 impl VariableSums {
+    const fn has_overflowed(self) -> bool {
+        self.squares.is_infinite()
+    }
+
     fn variation(self) -> Option<f64> {
         (self.squares != 0.0).then_some(self.squares)
     }
@@ -77,7 +83,8 @@ impl VariableSums {
             self.constant = f64::NAN;
         }
         self.sum += other.sum;
-        self.squares += other.squares + distance * distance * weight;
+        let growth = distance * distance * weight;
+        self.squares += other.squares + if self.sum.is_finite() && !growth.is_nan() { growth } else { f64::INFINITY };
         distance
     }
 }
@@ -93,10 +100,13 @@ struct PairSums {
 }
 
 impl PairSums {
-    fn evaluate(self, formula: Formula) -> Option<f64> {
+    fn evaluate(self, formula: Formula) -> Result<Option<f64>> {
+        if self.x.has_overflowed() || self.y.has_overflowed() {
+            return Err(overflow_error());
+        }
         let value = formula(self).filter(|_| self.count > 0.0);
         // Normalize NaN, because Arrow would sort a NaN according to its sign.
-        value.map(|value| if value.is_nan() { f64::NAN } else { value })
+        Ok(value.map(|value| if value.is_nan() { f64::NAN } else { value }))
     }
 }
 
@@ -162,12 +172,8 @@ impl GroupsAccumulator for PairAccumulator {
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
-        Ok(Arc::new(
-            emit.take_needed(&mut self.sums)
-                .into_iter()
-                .map(|sums| sums.evaluate(self.formula))
-                .collect::<Float64Array>(),
-        ))
+        let results = emit.take_needed(&mut self.sums).into_iter().map(|sums| sums.evaluate(self.formula));
+        Ok(Arc::new(results.collect::<Result<Float64Array>>()?))
     }
 
     fn size(&self) -> usize {
@@ -260,7 +266,7 @@ impl AggregateUDFImpl for PairStatistic {
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let formula = self.formula(&args)?;
         Ok(SlidingAccumulator::boxed(move |queue: &FrameQueue<PairSums>| {
-            Ok(queue.aggregate_in_order().evaluate(formula).into())
+            Ok(queue.aggregate_in_order().evaluate(formula)?.into())
         }))
     }
 }

@@ -104,8 +104,13 @@ fn extract(call: &Call<'_>, args: &[Cell], convert: impl Fn(&str) -> Option<Cell
     let json = text(&args[0])?;
     let key = text(&args[1])?;
     let is_index = call.fields[1].data_type().is_numeric();
-    let found =
-        if is_index { key.parse().ok().and_then(|index| array_element(json, index)) } else { object_field(json, key) };
+    let is_jsonb_scalar = || !json.starts_with(['[', '{']) && PgType::from_field(&call.fields[0]) == PgType::JSONB;
+    let found = match is_index.then(|| key.parse()) {
+        // PostgreSQL stores a jsonb scalar as an array of one element, and an index finds that.
+        Some(Ok(0 | -1)) if is_jsonb_scalar() => Some(json),
+        Some(index) => index.ok().and_then(|index| array_element(json, index)),
+        None => object_field(json, key),
+    };
     Ok(found.and_then(convert).unwrap_or(Cell::Null))
 }
 

@@ -7,6 +7,8 @@ mod powers;
 mod scale;
 mod width_bucket;
 
+pub use powers::ROUNDING_POWER;
+
 use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
@@ -232,7 +234,9 @@ fn double_functions() -> Vec<RowFunction> {
 }
 
 /// Returns the functions of doubles that also have a variant for numerics.
-fn power_functions() -> [RowFunction; 3] {
+fn power_functions() -> [RowFunction; 4] {
+    let define_power =
+        |name| RowFunction::new(name, "ff", PgType::FLOAT8, |_, args| power(float(&args[0])?, float(&args[1])?));
     [
         RowFunction::new("log10", "f", PgType::FLOAT8, |_, args| {
             let number = float(&args[0])?;
@@ -255,8 +259,8 @@ fn power_functions() -> [RowFunction; 3] {
             }
             [] => internal_err!("log was called without arguments"),
         }),
-        RowFunction::new("power", "ff", PgType::FLOAT8, |_, args| power(float(&args[0])?, float(&args[1])?))
-            .aliased_as(&["pow"]),
+        define_power("power").aliased_as(&["pow"]),
+        define_power(ROUNDING_POWER),
     ]
 }
 

@@ -16,10 +16,14 @@ use num_integer::Integer;
 use crate::invoke_on_arrays;
 use crate::pg::numeric::{
     divide_big_integers, division_by_zero, from_big_integer, from_unscaled, overflow, to_big_integer, to_unscaled,
+    underflow,
 };
 use crate::pg::scalar::RowFunction;
 use sql_context::memory::query_context::check_cancelled;
 use syntax::pgvalue::numeric::{self, NumericShape};
+
+/// The name of the `power` that rounds a tiny result to 0. It serves the stored SQL that must not fail.
+pub const ROUNDING_POWER: &str = "__rounding_power";
 
 /// The number of decimals, and of significant digits, that a result has at least.
 const DIGITS_MIN: u8 = 16;
@@ -57,7 +61,8 @@ impl PowerFunction {
                 column.is_valid(row).then(|| Operand::new(column.value(row), column.scale().unsigned_abs()))
             });
             Ok(Some(match operands.collect::<Option<Vec<_>>>().as_deref() {
-                Some([base, exponent]) if self.name() == "power" => raise(base, exponent)?,
+                Some([base, exponent]) if self.name() == "power" => raise_without_underflow(base, exponent)?,
+                Some([base, exponent]) if self.name() == ROUNDING_POWER => raise(base, exponent)?,
                 Some([base, number]) => take_logarithm(base, number)?,
                 Some([number]) => take_logarithm(&Operand::new(i256::from(10), 0), number)?,
                 _ => return Ok(None),
@@ -163,6 +168,16 @@ fn exponentiate(exponent: &BigInt) -> [BigInt; 2] {
     }
     let power = (0..halvings).fold(sum, |power, _| (&power * &power) >> FRACTION_BITS);
     if *exponent < BigInt::ZERO { [fixed_point_one(), power] } else { [power, fixed_point_one()] }
+}
+
+/// Fails if a power would be rounded to 0. PostgreSQL 15 does that only if the exponent is whole.
+fn raise_without_underflow(base: &Operand, exponent: &Operand) -> Result<i256> {
+    let power = raise(base, exponent)?;
+    if power == i256::ZERO && exponent.scale > 0 && base.digits != BigInt::ZERO {
+        let hint = "Cast the base to double precision, as in power(0.5::float8, x).";
+        return Err(underflow(format!("This power has {} decimals, and would be 0. {hint}", result_shape().scale)));
+    }
+    Ok(power)
 }
 
 fn raise(base: &Operand, exponent: &Operand) -> Result<i256> {

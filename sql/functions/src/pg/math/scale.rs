@@ -56,7 +56,7 @@ pub(crate) fn trim_scale(values: &ArrayRef) -> Result<ArrayRef> {
 
 fn scales(values: &ArrayRef, shown: DisplayScale) -> Result<Int32Array> {
     let scale_of = |(value, scale): (i256, u8)| {
-        numeric::displayed_digits(shown, &value.wrapping_abs().to_string(), scale.into()) as i32
+        numeric::displayed_digits(shown, &numeric::format_unscaled(value.wrapping_abs()), scale.into()) as i32
     };
     if let Some(shape) = NumericShape::from_arrow(values.data_type()) {
         return Ok(to_unscaled(values)?.iter().map(|value| Some(scale_of((value?, shape.scale)))).collect());

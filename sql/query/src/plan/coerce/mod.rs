@@ -440,14 +440,8 @@ impl Coercer<'_> {
         if matches!(call.fun.name(), "lag" | "lead") {
             self.unify_lag_lead(call)?;
         }
-        let is_kind = |kind: &&str| call.fun.name().starts_with(kind);
-        if ["covar_", "regr_", "corr"].iter().any(is_kind) {
+        if ["covar_", "regr_", "corr"].iter().any(|kind| call.fun.name().starts_with(kind)) {
             call.params.args = self.decimals_to_doubles(call.fun.name(), std::mem::take(&mut call.params.args));
-        } else if call.params.distinct && ["stddev", "var"].iter().any(is_kind) {
-            // These are left to DataFusion, which takes only doubles.
-            let is_exact = |arg: &&mut Expr| self.arrow_type(arg) != Some(DataType::Float64);
-            let exact_args = call.params.args.iter_mut().filter(is_exact);
-            exact_args.for_each(|arg| *arg = cast_to(std::mem::take(arg), DataType::Float64));
         }
         let params = &mut call.params;
         // The optimizer may drop the label of a column, which these functions read at run time.

@@ -463,7 +463,7 @@ impl Coercer<'_> {
 
     /// Converts decimal arguments to doubles, unless the function `name` accepts numerics.
     pub(super) fn decimals_to_doubles(&self, name: &str, args: Vec<Expr>) -> Vec<Expr> {
-        let is_exact = matches!(name, "power" | "log" | "log10")
+        let is_exact = matches!(name, "power" | sql_functions::pg::ROUNDING_POWER | "log" | "log10")
             && !(self.context.tdengine_functions || self.context.has_tdengine_totals);
         if accepts_numerics(name) || is_exact {
             return args;
