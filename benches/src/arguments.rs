@@ -109,7 +109,7 @@ bench [MODE] [OPTIONS]
   hypertables   size, load and retention next to a super table, a long history, and the IoT queries
   composite     inserts and scans with ten rows for each timestamp, next to a table without a composite key
   keys          lookups by key and inserts in a small and a large plain table
-  small         single and batched writes, lookups and SELECT 1 by pgbench with one client, next to PostgreSQL
+  small         CPU time of lookups, writes and an application's statements by pgbench, next to PostgreSQL
   lines         line protocol over HTTP next to VictoriaMetrics and InfluxDB
   tpch          the 22 queries of TPC-H next to PostgreSQL and DuckDB, with answers compared
   dashboards    the same for the queries of Grafana, BI tools and analysts, on super tables and hypertables
@@ -131,14 +131,17 @@ bench [MODE] [OPTIONS]
   --options TEXT   more options of the database (answers CACHEMODEL 'both', else none)
   --set KEY=VALUE  a setting of our server; may be repeated
   --series N,…     cardinality and split: how many series (1000,100000,1000000)
-  --rows N         rows per run, in the modes whose data has no shape (4000000)
+  --rows N         rows per run, in the modes whose data has no shape (4000000; small 1000000)
   --scale F        tpch: the scale factor (0.5); large: a factor for the sizes of the vnodes (1)
   --replicas N,…   large: the replicas of the vgroup, each on its own dnode (1,3)
   --zone NAME      dashboards: the time zone; the data has a clock change in Europe/Berlin (UTC)
   --late N,…       disorder: percentage of late rows (0,5,30)
   --steps N,…      history and latest: days (1,12,168)
   --instances N    instances of each query, each with different hosts and times (10)
-  --seconds N      scan, points and small: how long each query is repeated (2)
+  --seconds N      scan and points: how long each query is repeated (2)
+  --executions N   small: how often each script runs in a turn (3000)
+  --only TEXT      small: only the scripts whose \"workload, name\" contains this; may be repeated
+  --instructions   small: count our instructions with valgrind instead; the profiles are in target/callgrind
   --against FILE   suite, points and cardinality: next to this other build of the server instead of PostgreSQL; small,
                    tpch and dashboards: next to both
   --no-peer        without PostgreSQL
@@ -169,6 +172,9 @@ pub(crate) struct Arguments {
     pub(crate) steps: Vec<i64>,
     pub(crate) instances: usize,
     pub(crate) seconds: usize,
+    pub(crate) executions: usize,
+    pub(crate) only: Vec<String>,
+    pub(crate) instructions: bool,
     pub(crate) scale: f64,
     pub(crate) replicas: Vec<usize>,
     pub(crate) zone: String,
@@ -213,11 +219,14 @@ impl Arguments {
             options: if mode == Mode::Answers { "CACHEMODEL 'both'".to_owned() } else { String::new() },
             settings: Vec::new(),
             series: vec![1_000, 100_000, 1_000_000],
-            rows: 4_000_000,
+            rows: if mode == Mode::Small { 1_000_000 } else { 4_000_000 },
             late: vec![0, 5, 30],
             steps: vec![1, 12, 168],
             instances: 10,
             seconds: 2,
+            executions: 3_000,
+            only: Vec::new(),
+            instructions: false,
             scale: if mode == Mode::Large { 1.0 } else { 0.5 },
             replicas: vec![1, 3],
             zone: "UTC".to_owned(),
@@ -272,6 +281,9 @@ impl Arguments {
             "--steps" => self.steps = parse_list(&value()?, |days| Ok(parse_positive(days)? as i64))?,
             "--instances" => self.instances = parse_positive(&value()?)?,
             "--seconds" => self.seconds = parse_positive(&value()?)?,
+            "--executions" => self.executions = parse_positive(&value()?)?,
+            "--only" => self.only.push(value()?),
+            "--instructions" => self.instructions = true,
             "--scale" => {
                 self.scale = value()?
                     .parse()

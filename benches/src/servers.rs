@@ -32,7 +32,8 @@ impl MarigraphServer {
         Self::start_as(Options::default(), arguments, database_options, settings).await
     }
 
-    async fn start_as(
+    /// Starts a server with these process options.
+    pub(crate) async fn start_as(
         mut options: Options,
         arguments: &Arguments,
         database_options: &str,

@@ -89,7 +89,10 @@ fn query_modes_finish() {
         ("walks --hosts 4 --hours 1 --form binary", "WINDOW JOIN"),
         ("plain --rows 5000 --instances 2", "plain / series"),
         ("composite --rows 5000 --instances 1", "simple / composite"),
-        ("small --hosts 10 --rows 1000 --seconds 1 --no-peer", "each synced"),
+        (
+            "small --hosts 10 --rows 300 --executions 2 --only prepared --only ORM --only pages --only replicas,",
+            "three replicas",
+        ),
         ("lines --hosts 4 --hours 1", "Marigraph has 1440 rows in the first table, of 1440"),
         ("tpch --scale 0.01 --instances 1", "All engines gave the same answers"),
         ("dashboards --rows 5000 --instances 1", "All engines gave the same answers"),

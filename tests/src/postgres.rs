@@ -81,6 +81,23 @@ impl Postgres {
     ///
     /// As [`Self::start`] does.
     pub async fn start_with(settings: &[&str]) -> Self {
+        let initdb = ["-A", "trust", "-U", "root", "--no-sync", "-E", "UTF8", "--locale=C"];
+        Self::start_from("initdb", &initdb, settings).await
+    }
+
+    /// Starts a standby that follows this server.
+    ///
+    /// # Panics
+    ///
+    /// As [`Self::start`] does.
+    pub async fn start_standby(&self) -> Self {
+        let port = self.port.to_string();
+        let backup = ["-h", "127.0.0.1", "-p", &port, "-U", "root", "--checkpoint=fast", "--no-sync", "-R"];
+        Self::start_from("pg_basebackup", &backup, &[]).await
+    }
+
+    /// Starts a server on the data directory that `program` creates.
+    async fn start_from(program: &str, arguments: &[&str], settings: &[&str]) -> Self {
         assert_expected_version();
         let folder = std::env::temp_dir().join(format!("marigraph-oracle-{}-{}", std::process::id(), free_port()));
         std::fs::create_dir(&folder).expect("a temporary folder can be made");
@@ -89,13 +106,10 @@ impl Postgres {
             assert!(status.expect("chown can be run").success());
         }
         let data = folder.join("data");
-        let made = as_postgres(&find_program("initdb"))
-            .args(["-A", "trust", "-U", "root", "--no-sync", "-E", "UTF8", "--locale=C", "-D"])
-            .arg(&data)
-            .current_dir(&folder)
-            .output()
-            .expect("initdb can be run");
+        let mut create = as_postgres(&find_program(program));
+        let made = create.args(arguments).arg("-D").arg(&data).current_dir(&folder).output().expect("it can be run");
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+
         let port = free_port();
         let child = as_postgres(&find_program("postgres"))
             .arg("-D")
