@@ -198,7 +198,10 @@ impl Workload {
         let root = 1.0 / rows.len() as f64;
         let means = products.iter().flat_map(|product| [String::new(), format!("{:.2}", product.powf(root))]);
         rows.push(["geometric mean".to_owned(), String::new()].into_iter().chain(means).collect());
-        let title = format!("{}, CPU µs", self.name);
+        let mut title = format!("{}, CPU µs", self.name);
+        if self.overhead_us > 0.0 {
+            title += &format!("; ratios add {} to both", self.overhead_us);
+        }
         let peers = contestants[1..].iter().flat_map(|peer| [peer.subject.name.as_str(), "peer / ours"]);
         report.table(&[&title, "ours"].into_iter().chain(peers).collect::<Vec<_>>(), &rows);
     }
