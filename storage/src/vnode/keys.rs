@@ -44,7 +44,7 @@ const PREFIX_BYTES: usize = 9;
 const PART_MARKER: [u8; 2] = [0xff; 2];
 
 /// Identifies a block within a run by the relation, series and key of its last row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BlockId {
     pub(crate) suid: Suid,
     pub(crate) sid: u32,

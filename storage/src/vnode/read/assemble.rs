@@ -172,7 +172,7 @@ impl MergedRows {
 
 /// Gathers the cells at the given (array, position) pairs, and converts them to `arrow_type`. The arrays may be
 /// integers of different widths.
-fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], arrow_type: &Arrow) -> ArrayRef {
+pub(super) fn interleave_as(arrays: &[&dyn Array], indices: &[(usize, usize)], arrow_type: &Arrow) -> ArrayRef {
     let is_like_first = |array: &&dyn Array| array.data_type() == arrays[0].data_type();
     if arrays.iter().all(is_like_first) {
         return as_type(&arrow::compute::interleave(arrays, indices).expect("the arrays have one type"), arrow_type);

@@ -3,7 +3,7 @@
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{ArrowNativeType, DataType as Arrow};
-use model::scan::{ColumnFilter, KeyedRequest};
+use model::scan::{ColumnFilter, RowsRequest};
 use model::types::interval;
 use model::{ColumnId, Value};
 
@@ -12,7 +12,7 @@ use crate::vnode::read::segment::ScanColumn;
 use crate::vnode::read::view::is_less;
 use crate::vnode::values::{array_of, value_at};
 
-/// The keys of a [`KeyedRequest`], except those with a NULL.
+/// The keys of a lookup, except those with a NULL.
 pub(crate) struct KeySet {
     pub(crate) columns: Vec<ScanColumn>,
     /// The keys with their hashes, sorted by hash.
@@ -20,15 +20,15 @@ pub(crate) struct KeySet {
 }
 
 impl KeySet {
-    /// Hashes the keys of a request.
-    pub(crate) fn new(request: &KeyedRequest) -> Self {
-        let precision = request.rows.precision;
+    /// Hashes `keys`, each of which has a value for each of `columns`.
+    pub(crate) fn new(request: &RowsRequest, columns: &[ColumnId], keys: &[Vec<Value>]) -> Self {
+        let precision = request.precision;
         let to_scan_column = |id: &ColumnId| {
-            let column = request.rows.relation.columns.iter().find(|column| column.id == *id);
+            let column = request.relation.columns.iter().find(|column| column.id == *id);
             ScanColumn::new(*id, column.expect("the planner takes key columns from the relation").data_type, precision)
         };
-        let columns: Vec<ScanColumn> = request.columns.iter().map(to_scan_column).collect();
-        let keys = request.keys.iter().filter(|key| key.len() == columns.len() && !key.contains(&Value::Null));
+        let columns: Vec<ScanColumn> = columns.iter().map(to_scan_column).collect();
+        let keys = keys.iter().filter(|key| key.len() == columns.len() && !key.contains(&Value::Null));
         let arrays: Vec<ArrayRef> = (0..columns.len())
             .map(|index| array_of(columns[index].data_type, precision, keys.clone().map(|key| &key[index])))
             .collect();

@@ -1,8 +1,8 @@
 //! Finds the rows of a plain table that may have one of the requested keys.
 //!
-//! Each run and memtable chunk proposes the rows to which it wrote such a key, or a part of any key. An ordinary scan
-//! then reads only these row ids, merges their versions, applies tombstones and compares the keys. A needless proposal
-//! therefore costs time, but never changes the result.
+//! Each run and memtable chunk proposes the rows to which it wrote such a key, or a part of any key. A lookup or a
+//! scan then reads only these row ids, merges their versions, applies tombstones and compares the keys. A needless
+//! proposal therefore costs time, but never changes the result.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,8 +29,8 @@ pub(super) const SEARCHED_BLOCKS_MAX: usize = 4;
 /// Indexing this many rows takes about as long as one such search. Once the searches of a run have cost as much as its
 /// index would, it gets one if no other index has to be evicted.
 const ROWS_PER_LOOKUP: usize = 1024;
-/// A memtable chunk with fewer rows is searched without an index.
-const INDEXED_ROWS_MIN: usize = 16;
+/// The most rows that are read one by one instead of by a scan.
+const FEW_ROWS_MAX: u64 = if cfg!(test) { 6 } else { 256 };
 /// Row ids that are at most this far apart are read as one range, so that a block is not decoded once for each row.
 const ROW_GAP_MAX: i64 = if cfg!(test) { 2 } else { 1024 };
 
@@ -45,8 +45,34 @@ pub(super) const ROWS_PER_COMMON_KEY: usize = if cfg!(test) { 4 } else { 512 };
 pub(crate) struct Candidates {
     /// Ascending, disjoint ranges of row ids that contain every row with one of the keys.
     pub(crate) ranges: Vec<TimeRange>,
+    /// The ascending ids of those rows, if they are few.
+    pub(crate) few_rows: Option<Vec<i64>>,
     /// The number of stored rows whose keys were read, either to search them or to build an index.
     pub(crate) rows_hashed: usize,
+}
+
+impl Candidates {
+    /// Sorts proposed ranges of row ids, and joins those that are near each other.
+    pub(super) fn new(mut ranges: Vec<TimeRange>) -> Self {
+        ranges.sort_unstable_by_key(|range| range.min);
+        let lengths = ranges.iter().map(|range| range.max.abs_diff(range.min).saturating_add(1));
+        let few_rows = (lengths.fold(0, u64::saturating_add) <= FEW_ROWS_MAX).then(|| {
+            let mut row_ids: Vec<i64> = ranges.iter().flat_map(|range| range.min..=range.max).collect();
+            row_ids.sort_unstable();
+            row_ids.dedup();
+            row_ids
+        });
+
+        ranges.dedup_by(|next, previous| {
+            let gap = if model::chunk::segment_hash_of(next.min) == 0 { ROW_GAP_MAX } else { DEVICE_GAP_MAX };
+            let is_near = next.min <= previous.max.saturating_add(gap);
+            if is_near {
+                previous.max = previous.max.max(next.max);
+            }
+            is_near
+        });
+        Self { ranges, few_rows, rows_hashed: 0 }
+    }
 }
 
 /// Searches the runs, the memtable and the uncommitted rows of a scan for `keys`. If `scan_conditions` imply
@@ -63,7 +89,6 @@ pub(crate) fn find_candidates(
         scan_conditions,
         bounds: keys.bounds(),
         index_columns: columns.iter().map(|column| (column.id, column.data_type)).collect(),
-        conditions: Arc::new(Conditions::for_key(keys)),
         spec: Arc::new(ScanSpec { columns, series: SeriesFilter::All, range: TimeRange::ALL, tombstones: Vec::new() }),
         index_bytes: 0,
         found: Candidates::default(),
@@ -72,28 +97,13 @@ pub(crate) fn find_candidates(
         search.search_run(run)?;
     }
     for chunk in &input.view.chunks {
-        search.search_chunk(chunk, chunk.rows() >= INDEXED_ROWS_MIN);
+        search.search_chunk(chunk, true);
     }
     // These chunks last for only one scan, so an index would never be used again.
     for chunk in &input.overlay.chunks {
         search.search_chunk(chunk, false);
     }
-    let mut found = search.found;
-    join_ranges(&mut found.ranges);
-    Ok(found)
-}
-
-/// Sorts ranges of row ids, and joins those that are near each other.
-pub(super) fn join_ranges(ranges: &mut Vec<TimeRange>) {
-    ranges.sort_unstable_by_key(|range| range.min);
-    ranges.dedup_by(|next, previous| {
-        let gap = if model::chunk::segment_hash_of(next.min) == 0 { ROW_GAP_MAX } else { DEVICE_GAP_MAX };
-        let is_near = next.min <= previous.max.saturating_add(gap);
-        if is_near {
-            previous.max = previous.max.max(next.max);
-        }
-        is_near
-    });
+    Ok(Candidates { rows_hashed: search.found.rows_hashed, ..Candidates::new(search.found.ranges) })
 }
 
 /// Returns the index in `slot`, after building it if the slot is empty.
@@ -121,8 +131,6 @@ struct KeySearch<'a> {
     index_columns: IndexColumns,
     /// Selects the key columns of all rows. It has no tombstones, because an index also serves other snapshots.
     spec: Arc<ScanSpec>,
-    /// The bounds of a key of one column, which spare hashing the other rows of a block.
-    conditions: Arc<Conditions>,
     /// The size of the run indexes used so far. A search stays within the cache's capacity, or it would evict its own
     /// indexes and rebuild them every time.
     index_bytes: usize,
@@ -215,9 +223,11 @@ impl KeySearch<'_> {
     }
 
     fn search_block(&mut self, run: &Run, block: &Block) -> Result<(), Halt> {
+        // The bounds of a key of one column spare hashing the other rows of a block.
+        let conditions = Arc::new(Conditions::for_key(self.keys));
         // Each version proposes its own rows, so the block is read as if it were alone.
-        let overlap = if self.conditions.is_empty() { Overlap::Unknown } else { Overlap::None };
-        if let Some(segment) = read_block(run, block, &overlap, &self.spec, &self.conditions)? {
+        let overlap = if conditions.is_empty() { Overlap::Unknown } else { Overlap::None };
+        if let Some(segment) = read_block(run, block, &overlap, &self.spec, &conditions)? {
             self.search_segment(&segment);
         }
         Ok(())

@@ -265,7 +265,8 @@ impl CacheEntry {
         series: SeriesFilter,
         range: TimeRange,
     ) -> Result<(), Halt> {
-        let prepared = ScanInput { view: view.clone(), overlay: OverlayData::default(), series, ranges: None };
+        let prepared =
+            ScanInput { view: view.clone(), overlay: OverlayData::default(), series, ranges: None, few_rows: None };
         let rows = RowsRequest { series: Series::All, range, ..request.rows.clone() };
         let request = AggregateRequest {
             rows,

@@ -14,7 +14,7 @@ use model::{ColumnId, DataType, TimeRange, Value};
 
 use crate::halt::Halt;
 use crate::vnode::read::cells::{ColumnView, widen_to_i64};
-use crate::vnode::read::keyed::{ROWS_PER_COMMON_KEY, SEARCHED_BLOCKS_MAX, join_ranges, load_index};
+use crate::vnode::read::keyed::{Candidates, ROWS_PER_COMMON_KEY, SEARCHED_BLOCKS_MAX, load_index};
 use crate::vnode::read::scan::{RowsScan, ScanInput};
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, Segment, SeriesFilter};
 use crate::vnode::read::view::is_less;
@@ -26,17 +26,17 @@ use crate::vnode::write::memtable::as_type;
 /// Each attempt of a ranking takes so many times the entries of the previous one.
 const ATTEMPT_GROWTH: usize = 4;
 
-/// Returns ascending ranges of row ids that contain every row within the request's bounds on an indexed column.
-pub(super) fn find_in_range(input: &ScanInput, request: &RowsRequest) -> Result<Option<Vec<TimeRange>>, Halt> {
+/// Proposes every row within the request's bounds on an indexed column.
+pub(super) fn find_in_range(input: &ScanInput, request: &RowsRequest) -> Result<Option<Candidates>, Halt> {
     let mut columns: Vec<_> = list_bounds(request).map(|(bounds, form)| (bounds.column, form)).collect();
     columns.dedup();
     for (column, form) in columns {
         if let Some(search) = OrderedSearch::new(input, request, column, form)
             && search.has_scattered_run()?
             && let Some(probes) = search.open_probes()?
-            && let Some(ranges) = search.propose_rows(&probes, search.count_rows() / ROWS_PER_COMMON_KEY)
+            && let Some(candidates) = search.propose_rows(&probes, search.count_rows() / ROWS_PER_COMMON_KEY)
         {
-            return Ok(Some(ranges));
+            return Ok(Some(candidates));
         }
     }
     Ok(None)
@@ -70,8 +70,8 @@ pub(super) fn read_best_rows(
     // Entries may be stale, and rows may fail the conditions. So the attempts go on until enough rows remain.
     while row_target <= limit && probes.iter().any(|probe| probe.list_entries().len() > row_target) {
         let best: Vec<_> = probes.iter().map(|probe| probe.keep_best(row_target, ranking.descending)).collect();
-        let Some(ranges) = search.propose_rows(&best, limit) else { break };
-        let input = ScanInput { ranges: Some(ranges.into()), ..input.clone() };
+        let Some(candidates) = search.propose_rows(&best, limit) else { break };
+        let input = input.clone().with_candidates(candidates);
         let batches = RowsScan::new(input, request.clone(), None, &[])
             .map(|batch| Ok(search.keep_covered_rows(&batch?, position, &best)))
             .collect::<Result<Vec<_>, Halt>>()?;
@@ -240,9 +240,9 @@ impl<'a> OrderedSearch<'a> {
         Ok(index.finish())
     }
 
-    /// Returns ranges of row ids with every row whose key is within the bounds and covered by all probes. Returns
-    /// `None` if there are many more than `limit`.
-    fn propose_rows(&self, probes: &[Probe], limit: usize) -> Option<Vec<TimeRange>> {
+    /// Proposes every row whose key is within the bounds and covered by all probes. Returns `None` if there are many
+    /// more than `limit`.
+    fn propose_rows(&self, probes: &[Probe], limit: usize) -> Option<Candidates> {
         let limit = limit.max(ROWS_PER_COMMON_KEY);
         let count_rows = |probe: &Probe| probe.list_entries().len() + probe.index.partial_rows.len();
         if probes.iter().map(count_rows).sum::<usize>() > limit {
@@ -269,9 +269,7 @@ impl<'a> OrderedSearch<'a> {
             }
         }
 
-        let mut ranges = row_ids.into_iter().map(|row_id| TimeRange { min: row_id, max: row_id }).collect();
-        join_ranges(&mut ranges);
-        Some(ranges)
+        Some(Candidates::new(row_ids.into_iter().map(|row_id| TimeRange { min: row_id, max: row_id }).collect()))
     }
 
     /// Keeps the rows of a scan that all probes cover. Rows that rank before the others may be missing.

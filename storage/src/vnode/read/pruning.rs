@@ -46,8 +46,8 @@ impl ScanInput {
         let view = &self.view;
         let suid = self.view.suid;
         let may_match = |bounds: &RowBounds| bounds.values(column).overlaps(range);
-        let updates: Vec<_> =
-            view.chunks.iter().chain(&self.overlay.chunks).filter(|rows| !rows.has_only_inserts).collect();
+        let mut updates = Vec::with_capacity(view.chunks.len());
+        updates.extend(view.chunks.iter().chain(&self.overlay.chunks).filter(|rows| !rows.has_only_inserts));
         let is_updated = |ids: TimeRange| {
             let mut bounds = updates.iter().filter(|rows| rows.key_range.overlaps(ids)).flat_map(|rows| rows.bounds());
             bounds.any(|bounds| bounds.ids.overlaps(ids) && (!removes_mismatches || may_match(bounds)))
@@ -60,7 +60,8 @@ impl ScanInput {
             !rows.has_only_inserts || rows.bounds().iter().any(|bounds| may_match(bounds) || is_updated(bounds.ids))
         };
         let runs = view.runs.filter_slices(suid, needs_slice);
-        let batches = view.chunks.iter().filter(needs_batch).cloned().collect();
+        let mut batches = Vec::with_capacity(view.chunks.len());
+        batches.extend(view.chunks.iter().filter(needs_batch).cloned());
         self.view.chunks = batches;
         if let Some(runs) = runs {
             self.view.runs = Arc::new(runs);

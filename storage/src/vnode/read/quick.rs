@@ -9,8 +9,10 @@ use model::scan::{Order, RowsRequest, ScanRequest, cell_bytes};
 use crate::kv::cache_only;
 use crate::vnode::Vnode;
 
-/// The most series or keys that a small scan selects.
+/// The most series that a small scan selects.
 const SERIES_MAX: usize = 8;
+/// The most keys that it looks up.
+const KEYS_MAX: usize = 64;
 /// The most memtable rows, or tables with their tags, that it is expected to examine.
 const EXAMINED_ROWS_MAX: usize = 16_384;
 /// The most reads from the block cache, and the most batches.
@@ -54,7 +56,7 @@ impl Vnode {
             ScanRequest::Tags(tags) | ScanRequest::TagLookup(tags, _) => {
                 tags.series.count().unwrap_or_else(|| self.view(tags.relation.suid).list.len()) <= EXAMINED_ROWS_MAX
             }
-            ScanRequest::Keyed(keyed) => keyed.keys.len() <= SERIES_MAX && has_small_overlay(&keyed.rows),
+            ScanRequest::Keyed(keyed) => keyed.keys.len() <= KEYS_MAX && has_small_overlay(&keyed.rows),
             ScanRequest::Rows(rows)
             | ScanRequest::Top(rows, _)
             | ScanRequest::AnyOf(rows, _)
@@ -73,7 +75,7 @@ impl Vnode {
         else {
             return false;
         };
-        if request.count_indexed_keys().is_some_and(|keys| keys <= SERIES_MAX)
+        if request.count_indexed_keys().is_some_and(|keys| keys <= KEYS_MAX)
             || request.order == Order::TimeDescending && request.limit == Some(1) && request.conditions.is_empty()
         {
             return true;

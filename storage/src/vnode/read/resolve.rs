@@ -1,13 +1,12 @@
 //! Finds out which stored rows a delete or update affects. The leader does this before it writes the change to the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 use model::chunk::chunk_of;
 use model::scan::Order;
 use model::schema::Relation;
-use model::shard::{routing_hash, shard_of_row};
 use model::write::Tables;
 use model::{Name, Sid, Suid, TimeRange};
 
@@ -113,31 +112,6 @@ impl Vnode {
     #[must_use]
     pub fn assigns_row_ids(&self, suid: Suid) -> bool {
         self.inner.read().state.row_ids.contains_key(&suid)
-    }
-
-    /// Returns for each id whether a plain table has that row.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`Vnode::scan`].
-    pub fn rows_exist(&self, suid: Suid, row_ids: &[i64]) -> Result<Vec<bool>, Halt> {
-        let located = self.locate_rows(suid, row_ids);
-        let mut rows = located.clone();
-        rows.sort_unstable();
-        rows.dedup();
-        let found = self.view(suid).find_rows(&rows)?;
-        Ok(located.iter().map(|row| rows.binary_search(row).is_ok_and(|at| found[at])).collect())
-    }
-
-    /// Pairs the ids of a plain table's rows with their series.
-    pub(super) fn locate_rows(&self, suid: Suid, row_ids: &[i64]) -> Vec<RowKey> {
-        let state = &self.inner.read().state;
-        let sids = state.relation(suid).sids();
-        let shards: BTreeMap<u32, u32> =
-            sids.iter().filter_map(|sid| Some((state.by_sid(*sid)?.routing_hash, *sid))).collect();
-        let find_sid =
-            |id: i64| shards.get(&routing_hash(shard_of_row(id))).or(sids.first()).copied().unwrap_or(u32::MAX);
-        row_ids.iter().map(|id| (find_sid(*id), *id)).collect()
     }
 
     /// Returns the ids of the rows of a plain table that have no value in a NOT NULL column. No statement writes such a
@@ -252,6 +226,7 @@ impl View {
             overlay: OverlayData::default(),
             series: spec.series.clone(),
             ranges: None,
+            few_rows: None,
         };
         let mut steps = ScanSteps::new(spec.series.clone(), spec.range, Order::Any);
         Arc::<crate::vnode::ColdAccess>::default().run(|| {

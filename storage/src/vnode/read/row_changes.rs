@@ -1,43 +1,48 @@
-//! Detects changes to a plain table since a reading of the vnode's clock. The leader asks this when it grants a lock.
+//! Tells whether rows of a plain table exist, and whether they have changed since a reading of the vnode's clock. The
+//! leader asks this when it grants a lock, and before it proposes an update.
 
+use std::collections::BTreeMap;
+
+use model::shard::{routing_hash, shard_of_row};
 use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
-use crate::vnode::read::segment::{ScanSpec, SeriesFilter};
+use crate::vnode::read::overlap::RowPlace;
+use crate::vnode::read::segment::ScanSpec;
+use crate::vnode::read::versions::RowVersions;
+use crate::vnode::state::State;
 
 impl Vnode {
-    /// Returns those of the ascending `row_ids` whose rows were written after `clock` or no longer exist.
+    /// Returns for each id whether a plain table has that row.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Vnode::scan`].
+    pub fn rows_exist(&self, suid: Suid, row_ids: &[i64]) -> Result<Vec<bool>, Halt> {
+        Ok(self.find_newest_versions(suid, row_ids)?.iter().map(Option::is_some).collect())
+    }
+
+    /// Returns those of `row_ids` whose rows were written after `clock` or no longer exist.
     ///
     /// # Errors
     ///
     /// The same as for [`Vnode::scan`].
     pub fn find_changed_rows(&self, suid: Suid, row_ids: &[i64], clock: u64) -> Result<Vec<i64>, Halt> {
-        let mut view = self.view(suid);
-        let rows = self.locate_rows(suid, row_ids);
-        let mut is_current = self.rows_exist(suid, row_ids)?;
-        let indexes_in = |range: TimeRange| {
-            row_ids.partition_point(|id| *id < range.min)..row_ids.partition_point(|id| *id <= range.max)
-        };
-        for chunk in view.chunks.iter().filter(|chunk| chunk.version_max > clock) {
-            for index in indexes_in(chunk.key_range) {
-                is_current[index] &= chunk.rows_at(rows[index]).all(|row| chunk.versions.get(row) <= clock);
-            }
-        }
-        view.restrict_to_keys(row_ids.to_vec());
-        view.retain_runs(|run| run.header.version_max > clock);
-        let range = TimeRange::covering(row_ids.iter().copied());
-        let spec = ScanSpec { columns: Vec::new(), series: SeriesFilter::All, range, tombstones: Vec::new() };
-        for (run, blocks) in view.blocks(&spec)? {
-            for block in blocks.iter().filter(|block| !indexes_in(block.keys()).is_empty()) {
-                let Some(segment) = run.read(block, &spec)? else { continue };
-                let newer = (0..segment.rows()).filter(|row| segment.versions.get(*row) > clock);
-                for index in newer.filter_map(|row| row_ids.binary_search(&segment.keys[row]).ok()) {
-                    is_current[index] = false;
-                }
-            }
-        }
-        Ok(row_ids.iter().zip(is_current).filter(|(_, is_current)| !is_current).map(|(id, _)| *id).collect())
+        let versions = row_ids.iter().zip(self.find_newest_versions(suid, row_ids)?);
+        Ok(versions.filter(|(_, version)| version.is_none_or(|version| version > clock)).map(|(id, _)| *id).collect())
+    }
+
+    /// Returns the version of each row, or `None` if it does not exist.
+    fn find_newest_versions(&self, suid: Suid, row_ids: &[i64]) -> Result<Vec<Option<u64>>, Halt> {
+        let places = locate_rows(&self.inner.read().state, suid, row_ids);
+        let mut sorted = places.clone();
+        sorted.sort_unstable();
+        sorted.dedup();
+        let view = self.view(suid);
+        let spec = ScanSpec { tombstones: view.tombstones.clone(), ..ScanSpec::for_keys(TimeRange::ALL) };
+        let versions = RowVersions::find(&view, &[], &sorted, spec)?;
+        Ok(places.into_iter().map(|place| versions.find_newest(place)).collect())
     }
 
     /// Returns whether any row of a table may have been written or deleted after `clock`.
@@ -48,4 +53,13 @@ impl Vnode {
             || view.runs.iter().any(|run| run.header.version_max > clock)
             || view.tombstones.iter().any(|tombstones| tombstones.has_any_above(clock))
     }
+}
+
+/// Pairs the ids of a plain table's rows with their series.
+fn locate_rows(state: &State, suid: Suid, row_ids: &[i64]) -> Vec<RowPlace> {
+    let sids = state.relation(suid).sids();
+    let shards: BTreeMap<u32, u32> =
+        sids.iter().filter_map(|sid| Some((state.by_sid(*sid)?.routing_hash, *sid))).collect();
+    let find_sid = |id: i64| shards.get(&routing_hash(shard_of_row(id))).or(sids.first()).copied().unwrap_or(u32::MAX);
+    row_ids.iter().map(|id| (find_sid(*id), *id)).collect()
 }

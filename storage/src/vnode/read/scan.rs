@@ -20,7 +20,8 @@ use crate::vnode::read::aggregate::value_groups::RowKeys;
 use crate::vnode::read::assemble::per_series;
 use crate::vnode::read::cells::{ColumnView, widen_to_i64};
 use crate::vnode::read::key_set::KeySet;
-use crate::vnode::read::keyed::find_candidates;
+use crate::vnode::read::keyed::{Candidates, find_candidates};
+use crate::vnode::read::lookup::read_few_rows;
 use crate::vnode::read::merge::{BATCH_BYTES, MergeRest, MergedRows, SeriesMerge};
 use crate::vnode::read::ordered;
 use crate::vnode::read::overlay::{self, OverlayData};
@@ -57,21 +58,22 @@ impl Vnode {
         self.check_running()?;
         let without_rows = |batches: Batches| OpenScan::new(batches, None);
         let scan = match request {
-            ScanRequest::Rows(request) => {
-                OpenScan::resumable(RowsScan::new(self.prepare_indexed_scan(&request, point)?, request, None, &[]))
-            }
+            ScanRequest::Rows(request) => read_rows(self.prepare_indexed_scan(&request, point)?, request, None, &[])?,
             ScanRequest::Chunks(suid, column) => {
                 let chunks = ChunkSummary::encode(&self.view(suid).list_chunks(column, &[]));
                 without_rows(Box::new(std::iter::once(Ok(chunks))))
             }
             ScanRequest::AnyOf(request, alternatives) => {
-                let input = self.prepare_indexed_scan(&request, point)?;
-                OpenScan::resumable(RowsScan::new(input, request, None, &alternatives))
+                read_rows(self.prepare_indexed_scan(&request, point)?, request, None, &alternatives)?
             }
             ScanRequest::Top(request, ranking) => {
                 let input = self.prepare_indexed_scan(&request, point)?;
-                let view = input.view.clone();
-                OpenScan::new(top::start_scan(input, request, ranking)?, Some(view))
+                if input.few_rows.is_some() {
+                    read_rows(input, RowsRequest { limit: None, filters: Vec::new(), ..request }, None, &[])?
+                } else {
+                    let view = input.view.clone();
+                    OpenScan::new(top::start_scan(input, request, ranking)?, Some(view))
+                }
             }
             ScanRequest::Tags(request) => without_rows(Box::new(self.scan_tags(request, point, &[])?)),
             ScanRequest::TagLookup(request, filters) => {
@@ -86,7 +88,7 @@ impl Vnode {
                 let view = input.view.clone();
                 OpenScan::new(self.aggregate(input, request, point)?, Some(view))
             }
-            ScanRequest::Keyed(request) => OpenScan::resumable(self.scan_keys(request, point)?),
+            ScanRequest::Keyed(request) => self.scan_keys(request, point)?,
             ScanRequest::Watchers(query) => without_rows(Box::new(self.query_watchers(&query)?.into_iter().map(Ok))),
             ScanRequest::Taken(request) => OpenScan::resumable(self.scan_taken(request, point)?),
             ScanRequest::Snapshot(..) | ScanRequest::AtSnapshot(..) => unreachable!("the replica resolves snapshots"),
@@ -136,7 +138,7 @@ impl Vnode {
             }
         };
 
-        let mut input = ScanInput { view, overlay: overlay_data, series, ranges: None };
+        let mut input = ScanInput { view, overlay: overlay_data, series, ranges: None, few_rows: None };
         input.prune(request);
         Ok(input)
     }
@@ -148,29 +150,30 @@ impl Vnode {
         point: &ReadPoint,
     ) -> Result<(ScanInput, KeySet), Halt> {
         let mut input = self.prepare_scan(&request.rows, point)?;
-        let keys = KeySet::new(request);
+        let keys = KeySet::new(&request.rows, &request.columns, &request.keys);
         input.skip_excluded(&request.rows.relation, &keys.bounds(), true);
         Ok((input, keys))
     }
 
     /// Like [`Self::prepare_scan`], but skips rows by an index if few have the keys or the range that are wanted.
     pub(super) fn prepare_indexed_scan(&self, request: &RowsRequest, point: &ReadPoint) -> Result<ScanInput, Halt> {
-        let mut input = self.prepare_scan(request, point)?;
-        if let Some((columns, keys)) = request.list_indexed_keys() {
-            let keys = KeySet::new(&KeyedRequest { rows: request.clone(), columns, keys: keys.into() });
-            input.ranges = Some(find_candidates(&input, &keys, &request.conditions)?.ranges.into());
-        } else {
-            input.ranges = ordered::find_in_range(&input, request)?.map(Into::into);
-        }
-        Ok(input)
+        let input = self.prepare_scan(request, point)?;
+        let candidates = match request.list_indexed_keys() {
+            Some((columns, keys)) => {
+                let keys = KeySet::new(request, &columns, &keys);
+                Some(find_candidates(&input, &keys, &request.conditions)?)
+            }
+            None => ordered::find_in_range(&input, request)?,
+        };
+        Ok(candidates.into_iter().fold(input, ScanInput::with_candidates))
     }
 
     /// Starts a scan of only those rows that may have one of the requested keys.
-    fn scan_keys(&self, request: KeyedRequest, point: &ReadPoint) -> Result<RowsScan, Halt> {
+    fn scan_keys(&self, request: KeyedRequest, point: &ReadPoint) -> Result<OpenScan, Halt> {
         let (input, keys) = self.prepare_keyed_scan(&request, point)?;
         let candidates = find_candidates(&input, &keys, &[])?;
         tracing::trace!(ranges = candidates.ranges.len(), rows_hashed = candidates.rows_hashed, "searched for keys");
-        Ok(RowsScan::new(ScanInput { ranges: Some(candidates.ranges.into()), ..input }, request.rows, Some(keys), &[]))
+        read_rows(input.with_candidates(candidates), request.rows, Some(keys), &[])
     }
 
     /// Starts a scan of the rows that a round of a consumer group has taken.
@@ -181,6 +184,19 @@ impl Vnode {
         input.ranges = Some(merge_ranges(&[&taken], request.rows.range).into_iter().map(|(range, _)| range).collect());
         Ok(RowsScan { taken: Some(taken), ..RowsScan::new(input, request.rows, None, &[]) })
     }
+}
+
+/// Looks up the rows of a request if they are few, and otherwise starts to scan them.
+fn read_rows(
+    input: ScanInput,
+    request: RowsRequest,
+    keys: Option<KeySet>,
+    alternatives: &[ColumnFilter],
+) -> Result<OpenScan, Halt> {
+    Ok(match read_few_rows(&input, &request, keys.as_ref())? {
+        Some(rows) => OpenScan::new(Box::new((rows.num_rows() > 0).then_some(Ok(rows)).into_iter()), None),
+        None => OpenScan::resumable(RowsScan::new(input, request, keys, alternatives)),
+    })
 }
 
 /// Returns the number of tables, the estimated number of rows, and the stored bytes of a relation.
@@ -199,9 +215,16 @@ pub(crate) struct ScanInput {
     pub(crate) series: SeriesFilter,
     /// Ascending, disjoint ranges of keys. If they are set, no other rows are read.
     pub(crate) ranges: Option<Arc<[model::TimeRange]>>,
+    /// The ascending ids of the only rows in `ranges` that can match, if they are few.
+    pub(crate) few_rows: Option<Vec<i64>>,
 }
 
 impl ScanInput {
+    /// Restricts the scan to the rows that indexes have proposed.
+    pub(super) fn with_candidates(self, candidates: Candidates) -> Self {
+        Self { ranges: Some(candidates.ranges.into()), few_rows: candidates.few_rows, ..self }
+    }
+
     /// Returns the number of series that a filter selects.
     pub(crate) fn count_series(&self, series: &SeriesFilter) -> usize {
         match series {

@@ -2,15 +2,18 @@
 //!
 //! A page holds all blocks in a range of block ids. Pages have no fixed boundaries, so a lookup of one device loads
 //! only that device's headers. Eviction uses the clock algorithm. The key indexes of runs, their
-//! dictionaries of versions and the pages of tombstones share the budget.
+//! dictionaries of versions, the pages of tombstones and the decoded vectors of lookups share the budget.
 
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use model::ColumnId;
 use parking_lot::Mutex;
 
 use crate::vnode::keys::BlockId;
+use crate::vnode::read::segment::Cells;
 use crate::vnode::runs::key_index::{IndexId, IndexSlot, KeyIndexCache};
 use crate::vnode::runs::run::Block;
 use crate::vnode::tombstones::DeletedRow;
@@ -23,6 +26,17 @@ const VERSION_PAGE_BYTES: usize = super::version_dictionary::PAGE_VERSIONS * siz
 
 /// The percentage of the budget that key indexes may use.
 const KEY_INDEX_PERCENT: usize = 40;
+/// The percentage that decoded vectors may use. They are the first to go when the cache is full.
+const VECTOR_PERCENT: usize = 40;
+
+/// A part of a block that is decoded as a whole.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum VectorId {
+    Keys,
+    Versions,
+    /// The vector of a column that starts with this row.
+    Cells(ColumnId, usize),
+}
 
 /// A page of the header cache: all blocks of a run whose ids are in `first..=last`, in ascending order.
 pub(crate) struct HeaderPage {
@@ -56,32 +70,55 @@ struct Contents {
     page_bytes: usize,
     reserved_bytes: usize,
     key_indexes: KeyIndexCache,
-    versions: VersionPages,
-    tombstones: TombstonePages,
+    /// The pages of dictionaries of versions, by run and page number.
+    versions: SizedLru<(CacheId, u64), Arc<[u64]>>,
+    /// The pages of tombstones, by list and page number.
+    tombstones: SizedLru<(CacheId, usize), Arc<[DeletedRow]>>,
+    vectors: SizedLru<(CacheId, BlockId, VectorId), Cells>,
     /// The clock hand, which points to the page that was evicted last.
     hand: Option<PageKey>,
 }
 
-/// The decoded pages of dictionaries of versions, by run and page number.
-struct VersionPages(lru::LruCache<(CacheId, u64), Arc<[u64]>>);
-
-impl Default for VersionPages {
-    fn default() -> Self {
-        Self(lru::LruCache::unbounded())
-    }
-}
-
-/// The decoded pages of tombstones with their sizes, by list and page number.
-struct TombstonePages {
-    pages: lru::LruCache<(CacheId, usize), SizedTombstones>,
+/// Decoded values with their sizes in bytes.
+struct SizedLru<K, V> {
+    values: lru::LruCache<K, (V, usize)>,
     bytes: usize,
 }
 
-type SizedTombstones = (Arc<[DeletedRow]>, usize);
-
-impl Default for TombstonePages {
+impl<K: Hash + Eq, V> Default for SizedLru<K, V> {
     fn default() -> Self {
-        Self { pages: lru::LruCache::unbounded(), bytes: 0 }
+        Self { values: lru::LruCache::unbounded(), bytes: 0 }
+    }
+}
+
+impl<K: Hash + Eq + Copy, V: Clone> SizedLru<K, V> {
+    fn get(&mut self, key: &K) -> Option<V> {
+        self.values.get(key).map(|(value, _)| value.clone())
+    }
+
+    fn insert(&mut self, key: K, value: V, bytes: usize, capacity: usize) {
+        self.remove(&key);
+        self.values.put(key, (value, bytes));
+        self.bytes += bytes;
+        self.shrink_to(capacity);
+    }
+
+    /// Evicts the least recently used values until the rest fit in `capacity`.
+    fn shrink_to(&mut self, capacity: usize) {
+        while self.bytes > capacity
+            && let Some((_, (_, freed))) = self.values.pop_lru()
+        {
+            self.bytes -= freed;
+        }
+    }
+
+    fn remove(&mut self, key: &K) {
+        self.bytes -= self.values.pop(key).map_or(0, |(_, bytes)| bytes);
+    }
+
+    fn remove_where(&mut self, is_removed: impl Fn(&K) -> bool) {
+        let keys: Vec<K> = self.values.iter().map(|(key, _)| *key).filter(is_removed).collect();
+        keys.iter().for_each(|key| self.remove(key));
     }
 }
 
@@ -112,13 +149,13 @@ impl HeaderCache {
         CacheId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Removes all pages and key indexes of a run.
+    /// Removes all that the cache has of a run.
     pub(crate) fn remove_run(&self, run: CacheId) {
         let mut contents = self.contents.lock();
         contents.remove_within(run, BlockId::MIN, BlockId::MAX);
         contents.key_indexes.remove_run(run);
-        let pages: Vec<_> = contents.versions.0.iter().map(|(key, _)| *key).filter(|key| key.0 == run).collect();
-        pages.iter().for_each(|key| drop(contents.versions.0.pop(key)));
+        contents.versions.remove_where(|key| key.0 == run);
+        contents.vectors.remove_where(|key| key.0 == run);
     }
 
     /// Returns how many pages of versions fit into their tenth of the budget.
@@ -133,15 +170,12 @@ impl HeaderCache {
         number: u64,
         load: impl FnOnce() -> Result<Vec<u64>, E>,
     ) -> Result<Arc<[u64]>, E> {
-        if let Some(page) = self.contents.lock().versions.0.get(&(run, number)) {
-            return Ok(Arc::clone(page));
+        if let Some(page) = self.contents.lock().versions.get(&(run, number)) {
+            return Ok(page);
         }
-        let page = load()?.into();
+        let page: Arc<[u64]> = load()?.into();
         let mut contents = self.contents.lock();
-        contents.versions.0.put((run, number), Arc::clone(&page));
-        if contents.versions.0.len() > self.version_pages_max() {
-            contents.versions.0.pop_lru();
-        }
+        contents.versions.insert((run, number), Arc::clone(&page), VERSION_PAGE_BYTES, self.capacity / 10);
         contents.evict(self.capacity);
         Ok(page)
     }
@@ -153,22 +187,14 @@ impl HeaderCache {
         number: usize,
         load: impl FnOnce() -> Result<Vec<DeletedRow>, E>,
     ) -> Result<Arc<[DeletedRow]>, E> {
-        if let Some((page, _)) = self.contents.lock().tombstones.pages.get(&(list, number)) {
-            return Ok(Arc::clone(page));
+        if let Some(page) = self.contents.lock().tombstones.get(&(list, number)) {
+            return Ok(page);
         }
         let page: Arc<[DeletedRow]> = load()?.into();
         let bytes = page.iter().map(DeletedRow::bytes).sum::<usize>() + PAGE_OVERHEAD;
 
         let mut contents = self.contents.lock();
-        let cached = &mut contents.tombstones;
-        if cached.pages.put((list, number), (Arc::clone(&page), bytes)).is_none() {
-            cached.bytes += bytes;
-        }
-        while cached.bytes > self.capacity / 10
-            && let Some((_, (_, freed))) = cached.pages.pop_lru()
-        {
-            cached.bytes -= freed;
-        }
+        contents.tombstones.insert((list, number), Arc::clone(&page), bytes, self.capacity / 10);
         contents.evict(self.capacity);
         Ok(page)
     }
@@ -176,9 +202,26 @@ impl HeaderCache {
     /// Removes the pages of a list of tombstones, which has `count` of them.
     pub(crate) fn remove_tombstone_pages(&self, list: CacheId, count: usize) {
         let cached = &mut self.contents.lock().tombstones;
-        for number in 0..count {
-            cached.bytes -= cached.pages.pop(&(list, number)).map_or(0, |(_, bytes)| bytes);
+        (0..count).for_each(|number| cached.remove(&(list, number)));
+    }
+
+    /// Returns a decoded vector of a block, which `load` reads on a cache miss.
+    pub(crate) fn find_vector<E>(
+        &self,
+        run: CacheId,
+        block: BlockId,
+        vector: VectorId,
+        load: impl FnOnce() -> Result<Cells, E>,
+    ) -> Result<Cells, E> {
+        if let Some(cells) = self.contents.lock().vectors.get(&(run, block, vector)) {
+            return Ok(cells);
         }
+        let cells = load()?;
+        let bytes = cells.values.get_array_memory_size() + cells.values.len() / 8 + PAGE_OVERHEAD;
+        let mut contents = self.contents.lock();
+        contents.vectors.insert((run, block, vector), cells.clone(), bytes, self.capacity / 100 * VECTOR_PERCENT);
+        contents.evict(self.capacity);
+        Ok(cells)
     }
 
     /// Returns the bytes that all key indexes together may use.
@@ -241,7 +284,7 @@ impl HeaderCache {
 
 impl Contents {
     fn bytes(&self) -> usize {
-        let decoded = self.versions.0.len() * VERSION_PAGE_BYTES + self.tombstones.bytes;
+        let decoded = self.versions.bytes + self.tombstones.bytes + self.vectors.bytes;
         self.page_bytes + self.reserved_bytes + self.key_indexes.bytes() + decoded
     }
 
@@ -258,8 +301,9 @@ impl Contents {
         }
     }
 
-    /// Evicts pages until the cache fits in `capacity`. Returns the bytes that were freed.
+    /// Evicts vectors and then pages until the cache fits in `capacity`. Returns the bytes of those pages.
     fn evict(&mut self, capacity: usize) -> usize {
+        self.vectors.shrink_to(capacity.saturating_sub(self.bytes() - self.vectors.bytes));
         let before = self.page_bytes;
         while self.bytes() > capacity && !self.pages.is_empty() {
             let mut ahead = self.pages.range_mut(self.hand.unwrap_or((CacheId(0), BlockId::MIN))..);

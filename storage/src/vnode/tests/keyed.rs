@@ -204,7 +204,7 @@ fn measure(bench: &TestVnode, column_ids: &[u16], number: usize) -> (usize, i64,
     let request = lookup(column_ids, &[numbered_row(number)]);
     let candidates = find_candidates(
         &bench.vnode().prepare_scan(&request.rows, &Default::default()).unwrap(),
-        &KeySet::new(&request),
+        &KeySet::new(&request.rows, &request.columns, &request.keys),
         &[],
     )
     .expect("search");
@@ -251,6 +251,26 @@ fn indexes_stay_within_the_cache() {
         bench.vnode = None;
         assert_eq!(bench.env.header_bytes(), 0, "the indexes of a closed vnode are freed");
         assert!(bench.env.unindexed_tables().is_empty());
+    }
+}
+
+#[test]
+fn decoded_vectors_stay_within_the_cache() {
+    for header_bytes_max in [200_000, 10_000_000] {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let options = EnvOptions { header_bytes_max, workers: 0, ..EnvOptions::default() };
+        let mut bench = large_table(StorageEnv::new(&options).expect("environment"), root.path());
+        bench.vnode().flush().expect("flush");
+        let look_up = |number| bench.scan(ScanRequest::Keyed(lookup(&[2], &[numbered_row(number)]))).len();
+        assert_eq!(look_up(0), 1);
+        let first_bytes = bench.env.header_bytes();
+        for number in (0..LARGE_TABLE_ROWS).step_by(100) {
+            assert_eq!(look_up(number), 1);
+            assert!(bench.env.headers().bytes() <= header_bytes_max);
+        }
+        assert!(bench.env.header_bytes() > first_bytes, "the vectors of other rows are cached too");
+        bench.vnode = None;
+        assert_eq!(bench.env.header_bytes(), 0, "the vectors of a closed vnode are freed");
     }
 }
 

@@ -73,6 +73,10 @@ impl StoredRow {
     pub(crate) const fn place(&self) -> RowPlace {
         (self.sid, self.key)
     }
+
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
 }
 
 /// Returns the share of the values in `whole` that are also in `other`.
