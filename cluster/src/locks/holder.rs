@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -33,13 +33,42 @@ const RELEASE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A [`LockHolder`] whose leases are renewed by a background task.
 pub(super) struct LeasedLocks {
     client: Arc<LockClient>,
-    renewal: JoinHandle<()>,
+}
+
+/// The holders that have no renewal task yet. Most end long before their first renewal, and starting and aborting a
+/// task for each would wake other threads.
+#[derive(Default)]
+pub(super) struct NewHolders(Mutex<Vec<Weak<LockClient>>>);
+
+impl NewHolders {
+    fn add(client: &Arc<LockClient>) {
+        let mut waiting = client.service.new_holders.0.lock();
+        waiting.push(Arc::downgrade(client));
+        if waiting.len() == 1 {
+            let service = Arc::clone(&client.service);
+            spawn_critical("lock renewal", async move {
+                tokio::time::sleep(RENEWAL_INTERVAL / 2).await;
+                let waiting = std::mem::take(&mut *service.new_holders.0.lock());
+                waiting.iter().filter_map(Weak::upgrade).for_each(LockClient::start_renewals);
+            });
+        }
+    }
+}
+
+#[derive(Default)]
+enum Renewals {
+    #[default]
+    NotStarted,
+    Running(JoinHandle<()>),
+    Stopped,
 }
 
 /// The part of [`LeasedLocks`] that its background tasks share.
 struct LockClient {
     service: Arc<LockService>,
     owner: LockOwner,
+    created_at: Instant,
+    renewals: Mutex<Renewals>,
     state: Mutex<ClientState>,
     /// Allows one request for a lock at a time.
     acquiring: tokio::sync::Mutex<()>,
@@ -106,9 +135,11 @@ impl Drop for PendingRequest<'_> {
 
 impl LeasedLocks {
     pub(super) fn new(service: Arc<LockService>, owner: LockOwner) -> Self {
-        let (state, acquiring, recovering) = Default::default();
-        let client = Arc::new(LockClient { service, owner, state, acquiring, recovering });
-        Self { renewal: spawn_critical("lock renewal", Arc::clone(&client).keep_renewing()), client }
+        let (renewals, state, acquiring, recovering) = Default::default();
+        let client =
+            Arc::new(LockClient { service, owner, created_at: Instant::now(), renewals, state, acquiring, recovering });
+        NewHolders::add(&client);
+        Self { client }
     }
 }
 
@@ -159,7 +190,9 @@ impl LockHolder for LeasedLocks {
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        self.renewal.abort();
+        if let Renewals::Running(task) = std::mem::replace(&mut *self.client.renewals.lock(), Renewals::Stopped) {
+            task.abort();
+        }
         self.client.close()
     }
 
@@ -342,15 +375,24 @@ impl LockClient {
         Ok(None)
     }
 
+    fn start_renewals(self: Arc<Self>) {
+        let mut renewals = self.renewals.lock();
+        if matches!(*renewals, Renewals::NotStarted) {
+            *renewals = Renewals::Running(spawn_critical("lock renewal", Arc::clone(&self).keep_renewing()));
+        }
+    }
+
     async fn keep_renewing(self: Arc<Self>) {
+        let mut renewed_at = self.created_at;
         while self.state.lock().failure.is_none() {
-            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            tokio::time::sleep_until(renewed_at + RENEWAL_INTERVAL).await;
             if self.service.context.check_running().is_err() {
                 return;
             }
             if let Err(error) = self.renew(Lease::needs_renewal).await {
                 tracing::debug!(%error, "could not renew locks");
             }
+            renewed_at = Instant::now();
         }
         // The transaction can only roll back now, so others need not wait for its remaining locks.
         self.close().await;

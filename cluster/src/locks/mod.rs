@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use model::lock::{LeaseId, Lock, LockHolder, LockMode, LockScope, LockTarget, WaitPolicy};
 use model::{Error, Result, VgroupId};
+use storage::vnode::Vnode;
 use tokio::time::Instant;
 
 use crate::context::DnodeContext;
@@ -29,10 +30,13 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a leader with waiting requests confirms its leadership, and looks for crashed owners.
 const WATCH_INTERVAL: Duration = Duration::from_millis(150);
+/// The most rows whose versions are checked without a blocking thread, if their blocks are cached.
+const INLINE_ROWS_MAX: usize = 64;
 
 /// Sends and serves lock requests.
 pub(crate) struct LockService {
     pub(crate) failover: failover::LockFailover,
+    new_holders: holder::NewHolders,
     router: Arc<Router>,
     vnodes: Arc<VnodeManager>,
     context: Arc<DnodeContext>,
@@ -43,7 +47,8 @@ impl LockService {
         let router = Arc::clone(router);
         let vnodes = Arc::clone(vnodes);
         let context = Arc::clone(context);
-        Arc::new(Self { failover: failover::LockFailover::new(&context), router, vnodes, context })
+        let failover = failover::LockFailover::new(&context);
+        Arc::new(Self { failover, new_holders: Default::default(), router, vnodes, context })
     }
 
     /// Creates a holder without locks for the session with this backend id.
@@ -249,6 +254,11 @@ impl LockGranter<'_> {
         let lock = lock.clone();
         if vnode.clock() == lock.read_at || lock.ids.is_empty() {
             return Ok(Vec::new());
+        }
+        if lock.ids.len() <= INLINE_ROWS_MAX
+            && let Ok(changed) = Vnode::read_from_cache(|| vnode.find_changed_rows(suid, &lock.ids, lock.read_at))
+        {
+            return Ok(changed);
         }
         let changed = run_blocking(move || vnode.find_changed_rows(suid, &lock.ids, lock.read_at)).await;
         Ok(changed.map_err(|error| ReplicaError::Rejected(Error::internal(error)))??)

@@ -13,6 +13,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::network::Snapshot;
+use super::runtime::{Place, choose_place};
 use super::types::{ApplyResult, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 
 /// A snapshot together with its metadata.
@@ -30,6 +31,11 @@ pub(crate) trait StateMachine: Send + Sync {
     /// again, so that no shared async runtime thread is blocked.
     fn has_capacity(&self) -> io::Result<bool> {
         Ok(true)
+    }
+
+    /// Returns whether applying an entry takes so little time that the group's heartbeats can wait for it.
+    fn is_quick(&self, _payload: &Payload) -> bool {
+        false
     }
 
     /// Applies the next entry.
@@ -73,6 +79,7 @@ impl RaftStateMachine<Types> for MachineAdapter {
             while matches!(entry.payload, EntryPayload::Normal(_)) && !self.0.has_capacity()? {
                 tokio::time::sleep(STALL_POLL_INTERVAL).await;
             }
+            choose_place(if self.0.is_quick(&entry.payload) { Place::Shared } else { Place::OwnTask }).await;
             let answer = self.0.apply(entry.log_id, entry.payload)?;
             if let Some(responder) = responder {
                 responder.send(answer);
@@ -86,6 +93,7 @@ impl RaftStateMachine<Types> for MachineAdapter {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
+        choose_place(Place::OwnTask).await;
         self.0.install(meta, snapshot).await
     }
 

@@ -15,6 +15,7 @@ pub(crate) mod messages;
 pub(crate) mod network;
 pub(crate) mod quiescence;
 pub(crate) mod recovery_election;
+mod runtime;
 pub(crate) mod snapshot_inbox;
 pub(crate) mod snapshot_sender;
 pub(crate) mod types;

@@ -20,6 +20,7 @@ openraft::declare_raft_types!(
         R = ApplyResult,
         NodeId = u64,
         Node = Member,
+        AsyncRuntime = super::runtime::SharingRuntime,
 );
 
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;

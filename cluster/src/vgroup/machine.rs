@@ -35,6 +35,14 @@ impl StateMachine for VnodeMachine {
         Ok(self.shard.vnode()?.can_apply()?)
     }
 
+    fn is_quick(&self, payload: &Payload) -> bool {
+        const QUICK_BYTES_MAX: usize = 8 << 10;
+        let Payload::Normal(command) = payload else { return false };
+        let changes_rows = |step: &Operation| matches!(step, Operation::Write(_) | Operation::DeleteKeys { .. });
+        command.0.len() <= QUICK_BYTES_MAX
+            && storage::entry::decode(command.0.clone()).is_ok_and(|entry| entry.operations.iter().all(changes_rows))
+    }
+
     fn apply(&self, id: LogId, payload: Payload) -> io::Result<ApplyResult> {
         let vnode = self.shard.vnode()?;
         let at = position(&id);

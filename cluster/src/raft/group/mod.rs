@@ -28,6 +28,7 @@ use super::log_store::LogStore;
 use super::machine::{MachineAdapter, StateMachine};
 use super::network::ConnectionFactory;
 use super::quiescence::Quiescence;
+use super::runtime::SharedTask;
 use super::snapshot_sender::SnapshotTransfers;
 use super::types::{LogId, Member, Types, Vote};
 use super::unreachable_leader::LeaderWatch;
@@ -74,6 +75,7 @@ pub(crate) struct Group {
     pub(crate) replica: u64,
     pub(crate) store: LogStore,
     pub(super) raft: Raft<Types, MachineAdapter>,
+    task: SharedTask,
     /// The time after a replica's last response for which this leader counts it as reachable.
     pub(super) lease: Duration,
     /// The time after a quorum's last response for which this leader serves reads without asking again.
@@ -180,9 +182,9 @@ impl Group {
             log,
             waking: waking.clone(),
         };
-        let raft = Raft::new(replica, config, connections, store.clone(), MachineAdapter(machine))
-            .await
-            .map_err(io::Error::other)?;
+        let task = SharedTask::start();
+        let start = Box::pin(Raft::new(replica, config, connections, store.clone(), MachineAdapter(machine)));
+        let raft = task.adopt_spawns(start).await.map_err(io::Error::other)?;
 
         // The gate reads the leader's progress from openraft, which could only be created after the gate.
         let quiescence = Arc::new(Quiescence::new(raft.clone(), settings, lease, waking));
@@ -199,6 +201,7 @@ impl Group {
             replica,
             store,
             raft,
+            task,
             lease,
             read_period: announced_lease(settings) * LEASE_PERCENT / 100,
             read_lease: ReadLease::new(settings),
@@ -319,7 +322,9 @@ impl Group {
 
     /// Returns whether this replica is the only voter.
     pub(crate) fn is_sole_voter(&self) -> bool {
-        self.raft.voter_ids().eq([self.replica])
+        // Every request asks this, and openraft builds several sets to list the voters.
+        let membership = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+        membership.nodes().map(|(replica, _)| *replica).eq([self.replica]) || membership.voter_ids().eq([self.replica])
     }
 
     /// Wakes a leader whose timers were stopped because the group was idle, and waits until it has renewed its lease.

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::{Group, PendingProposal, ProposeError};
 use crate::raft::types::{ApplyResult, Command};
-use crate::world::spawn_critical;
 
 impl Group {
     /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
@@ -38,15 +37,15 @@ impl Group {
         let leader = LeaderId { term, node_id: self.replica };
         let request = self.raft.write(Command(command)).responder(responder).with_leader(leader);
 
-        // A task of its own holds the guard and forwards the result, because the caller may stop waiting.
+        // The group's task holds the guard and forwards the result, because the caller may stop waiting.
         let answer = PendingProposal(answer);
-        spawn_critical("proposal", async move {
+        self.task.add(supervisor::run_critical("proposal", async move {
             let answer = answer.0.await;
             drop(guard);
             if let Ok(answer) = answer {
                 sender.send(answer).ok();
             }
-        });
+        }));
         request.await.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
         Ok(PendingProposal(forwarded))
     }
