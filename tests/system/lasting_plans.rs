@@ -13,7 +13,10 @@ const SETUP: &str =
 
 /// Returns the rows or the error of a statement.
 fn answer(client: &mut RawClient, sql: &str) -> String {
-    let responses = client.query(sql);
+    summarize(&client.query(sql))
+}
+
+fn summarize(responses: &[String]) -> String {
     responses
         .iter()
         .filter_map(|line| line.strip_prefix("row ").or_else(|| line.strip_prefix("error ")?.get(..5)))
@@ -84,6 +87,50 @@ async fn plans_follow_the_changes_that_concern_them() {
     ] {
         run_all(client, change);
         (0..4).for_each(|_| assert_eq!(answer(client, sql), expected, "{change}: {sql}"));
+    }
+}
+
+#[tokio::test]
+async fn writes_that_are_parsed_again_follow_the_changes_that_concern_them() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let [client, admin] = &mut [(); 2].map(|()| RawClient::connect(server.port, "postgres"));
+    run_all(client, SETUP);
+    run_all(client, "CREATE USER ann; GRANT ALL ON k TO ann; CREATE SCHEMA s; CREATE TABLE sites (id INT PRIMARY KEY)");
+    let update = "UPDATE k SET site = $1 WHERE name = 'k1' RETURNING *";
+    let insert = "INSERT INTO m2 VALUES ('2030-01-01', $1) RETURNING v / 2";
+    for (own_change, other_change, sql, expected) in [
+        ("", "", update, "k1|7"),
+        ("", "ALTER TABLE k ADD COLUMN n INT DEFAULT 3", update, "k1|7|3"),
+        (
+            "",
+            "ALTER TABLE k ADD CONSTRAINT f FOREIGN KEY (site) REFERENCES sites NOT VALID",
+            "UPDATE k SET site = $1",
+            "23503",
+        ),
+        ("", "ALTER TABLE k DROP CONSTRAINT f", "UPDATE k SET site = $1", ""),
+        (
+            "",
+            "ALTER TABLE k ADD CONSTRAINT f FOREIGN KEY (n) REFERENCES sites NOT VALID",
+            "UPDATE k SET n = $1",
+            "23503",
+        ),
+        ("", "ALTER TABLE k DROP CONSTRAINT f", "UPDATE k SET n = $1", ""),
+        ("SET ROLE ann", "", update, "k1|7|7"),
+        ("", "REVOKE UPDATE ON k FROM ann", update, "42501"),
+        ("RESET ROLE", "CREATE TABLE s.k AS SELECT 'k1' AS name, 0.5::float8 AS site, 's' AS place", update, "k1|7|7"),
+        ("SET search_path = s, public", "", update, "k1|7|s"),
+        ("CREATE TEMP TABLE k AS SELECT 0 AS site, 'k1' AS name", "", update, "7|k1"),
+        ("DROP TABLE k", "", update, "k1|7|s"),
+        ("RESET search_path", "", insert, "3"),
+        ("", "DROP TABLE m2; CREATE TABLE m2 USING n TAGS (2)", insert, "3.5"),
+    ] {
+        run_all(client, own_change);
+        run_all(admin, other_change);
+        for _ in 0..4 {
+            let responses =
+                client.exchange(&[parse("", sql, &[]), bind("", "", &["7"]), execute("", 0), sync()].concat());
+            assert_eq!(summarize(&responses), expected, "{own_change}{other_change}: {sql}");
+        }
     }
 }
 

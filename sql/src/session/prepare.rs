@@ -21,14 +21,15 @@ use crate::commands::settings::setting_columns;
 use crate::commands::show::show_columns;
 use crate::commands::streams;
 use crate::statement::plan_cache::reuse::{PlanCell, PreparedStatement};
-use crate::statement::plan_cache::statements::StatementKey;
+use crate::statement::plan_cache::statements::{Environment, StatementKey};
 use crate::statement::txn::read_only::await_definitions;
 use crate::statement::{LONG_MESSAGE_BYTES, StatementContext};
 use crate::values::{Description, TransactionStatus, declared_or_text};
+use sql_query::tables::names::{CatalogMatch, lookup_in_catalog};
 use syntax::insert::template::InsertTemplate;
 use syntax::message::shift_position;
 use syntax::pgtype::PgType;
-use syntax::statement::{Insert, ParsedStatement, ParserOptions, Statement};
+use syntax::statement::{Insert, ParsedStatement, ParserOptions, Statement, TableName};
 
 /// The size in bytes from which parsing a message needs a permit from [`HUGE_PARSE_PERMITS`]. This limits memory use,
 /// because tokens take about a hundred times as much memory as the text.
@@ -111,14 +112,11 @@ impl Session {
     ) -> Result<Option<(Arc<PreparedStatement>, bool)>> {
         let started = Instant::now();
         let key = StatementKey::new(text, types, &self.context.settings.snapshot());
-        if let Some(found) = key.as_ref().and_then(|key| self.context.plans.find_statement(key)) {
-            self.reject_if_aborted(&found.parsed.statement)?;
-            self.begin_statement(&found.parsed);
-            let context = self.context.client_query_context();
-            if found.plan.is_valid_for(&self.context.engine.plane, context, &found).await? {
-                found.plan.set_planning_time(started.elapsed());
-                return Ok(Some((found, true)));
-            }
+        if let Some((found, environment)) = key.as_ref().and_then(|key| self.context.plans.find_statement(key))
+            && self.reuse_statement(&found, &environment).await?
+        {
+            found.plan.set_planning_time(started.elapsed());
+            return Ok(Some((found, true)));
         }
 
         let mut parsed = self.parse_with(text, syntax::message::parse).await?;
@@ -127,12 +125,32 @@ impl Session {
         }
         let Some(parsed) = parsed.pop() else { return Ok(None) };
 
+        // A change during the preparation must invalidate its result, and a notice must be repeated.
+        let (environment, notices) = (Environment::new(&self.context), self.context.notices.len());
         let prepared = Arc::new(self.prepare_parsed(parsed, types).await?);
         prepared.plan.set_planning_time(started.elapsed());
-        if let Some(key) = key.filter(|_| matches!(prepared.parsed.statement, Statement::Query(_))) {
-            self.context.plans.insert_statement(key, &prepared, is_named);
+        if let Some(key) = key
+            && self.context.notices.len() == notices
+            && is_reusable(&self.context, &prepared.parsed.statement)
+        {
+            self.context.plans.insert_statement(key, (Arc::clone(&prepared), environment), is_named);
         }
         Ok(Some((prepared, false)))
+    }
+
+    /// Begins a cached statement, and returns whether preparing it again would give the same result.
+    async fn reuse_statement(&mut self, found: &PreparedStatement, environment: &Environment) -> Result<bool> {
+        let statement = &found.parsed.statement;
+        await_definitions(&*self.context.engine.plane, statement).await?;
+        self.context.check_role(statement)?;
+        self.reject_if_aborted(statement)?;
+        self.begin_statement(&found.parsed);
+        match statement {
+            Statement::Query(_) => {
+                found.plan.is_valid_for(&self.context.engine.plane, self.context.client_query_context(), found).await
+            }
+            _ => Ok(self.context.pending_ddl.is_none() && *environment == Environment::new(&self.context)),
+        }
     }
 
     /// Prepares a statement, determining its parameter types and result columns. `types` are the oids that the client
@@ -273,6 +291,26 @@ impl Session {
             }
             _ => Ok((declared_or_text(&declared_types), None)),
         }
+    }
+}
+
+/// Returns whether a prepared statement may serve a later Parse of the same text.
+fn is_reusable(context: &StatementContext, statement: &Statement) -> bool {
+    // A child table can be replaced without a change of the catalog.
+    let is_in_catalog = |table: &TableName| {
+        let parts = [&table.qualifier[..], std::slice::from_ref(&table.name)].concat();
+        let found = lookup_in_catalog(&context.plane().catalog(), &context.database, &parts, &context.search_path());
+        matches!(found, Ok(CatalogMatch::Table(_)))
+    };
+    match statement {
+        Statement::Query(_) | Statement::Begin { .. } | Statement::Commit { .. } => true,
+        Statement::Insert(insert) => insert.targets.iter().all(|target| is_in_catalog(&target.table)),
+        Statement::Modify(modification) => is_in_catalog(&modification.table.name),
+        Statement::Compound(compound) => {
+            let mut steps = compound.common_tables.iter().map(|table| &table.statement).chain([&compound.body]);
+            steps.all(|step| is_reusable(context, step))
+        }
+        _ => false,
     }
 }
 
