@@ -69,7 +69,7 @@ fn append_aliases(page: &mut String) {
 }
 
 /// The names and descriptions of the counters.
-const COUNTERS: [(&str, &str); 40] = [
+const COUNTERS: [(&str, &str); 41] = [
     ("marigraph_cold_read_requests_total", "Requests for pages of cold storage."),
     ("marigraph_cold_read_bytes_total", "Bytes requested from cold storage."),
     ("marigraph_cold_cache_hits_total", "Pages of cold storage that were read from the cache on disk."),
@@ -101,6 +101,7 @@ const COUNTERS: [(&str, &str); 40] = [
         "Total time from arrival to the start of execution, for queries that had to be planned.",
     ),
     ("marigraph_optimizer_runs_total", "Runs of the query optimizer."),
+    ("marigraph_small_plans_total", "Cached plans that ran as steps over a few rows."),
     ("marigraph_query_handoffs_total", "Plans that ran on the query threads, and not on their connection's task."),
     ("marigraph_pg_batched_executions_total", "Executions of prepared INSERTs that ran as part of a batch."),
     ("marigraph_allocations_total", "Memory allocations of the process."),

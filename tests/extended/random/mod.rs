@@ -9,6 +9,7 @@ mod parameters;
 mod report;
 mod rollups;
 mod scripts;
+mod small_statements;
 mod writes;
 
 use std::cell::RefCell;
@@ -90,8 +91,8 @@ impl Checker {
         if self.uses_both_oracles || verdicts.is_empty() {
             verdicts.push(("optimizer", compare_results(&answer, &fetch_result(&self.unoptimized, query).await)));
         }
-        // Single-table plans are cached, and reused from the third run on.
-        if seed.is_multiple_of(8) && !query.sql.contains(" q2") {
+        // Plans are cached, and reused from the third run on.
+        if seed.is_multiple_of(4) {
             for _ in 0..2 {
                 verdicts.push(("repetition", compare_results(&fetch_result(&self.optimized, query).await, &answer)));
             }

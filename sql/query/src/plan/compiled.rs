@@ -17,11 +17,15 @@ use super::runtime::query_state::QueryState;
 use super::template::parameter_index;
 use super::{PlannedQuery, Planner};
 use crate::tables::PlanContext;
+use crate::tables::filter::has_parameter;
 use crate::tree::Tree;
 
 /// Functions with these words in their names can take any time or memory, so they need a query's thread and limits.
 const UNBOUNDED_WORDS: [&str; 9] =
     ["repeat", "pad", "replace", "regexp", "pg_like", "format", "pg_substring", "series", "array"];
+
+/// The most bytes that a parameter may take once it is repeated for each row.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
 
 /// Returns whether an expression means the same in every statement for which [`PlanContext::is_plan_compatible`] holds.
 pub(super) fn is_shareable(expr: &Expr, schema: &DFSchema) -> bool {
@@ -67,35 +71,10 @@ impl CompiledExpressions {
     }
 
     fn try_compile(exprs: Vec<Expr>, input: &DFSchema, state: &QueryState, context: &PlanContext) -> Option<Self> {
-        // Replace each use of a parameter with an extra input column, so that the compiled form holds for any values.
-        let mut parameters = Vec::new();
-        let mut fields = Vec::new();
-        let mut items = Vec::new();
-        for (position, expr) in exprs.into_iter().enumerate() {
-            let has_type = |is_wanted: fn(&DataType) -> bool| {
-                expr.exists(|part| Ok(is_wanted(&part.get_type(input)?))).unwrap_or(true)
-            };
-            // The scale of a numeric follows from a literal's digits, and shows in text.
-            if !is_shareable(&expr, input)
-                || is_unbounded(&expr)
-                || has_type(DataType::is_decimal) && has_type(DataType::is_string)
-            {
-                return None;
-            }
-
-            let may_be_time = has_type(DataType::is_temporal);
-            let to_column = |part: Expr| {
-                let Some(index) = parameter_index(&part) else { return Ok(Transformed::no(part)) };
-                let name = format!("\u{1}{}", fields.len());
-                fields.push(Field::clone(&part.to_field(input)?.1).with_name(&name).with_nullable(true));
-                parameters.push(ParameterUse { index, may_be_time });
-                Ok(Transformed::yes(datafusion::logical_expr::ident(name)))
-            };
-            items.push(expr.unalias().transform_up(to_column).ok()?.data.alias(position.to_string()));
-        }
+        let (exprs, schema, parameters) = turn_parameters_into_columns(exprs, input)?;
 
         // Types are coerced on plans, so the expressions are placed in a projection over a placeholder input.
-        let schema = Arc::new(input.join(&DFSchema::try_from(Schema::new(fields)).ok()?).ok()?);
+        let items = exprs.into_iter().enumerate().map(|(at, expr)| expr.unalias().alias(at.to_string())).collect();
         let rows = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema: Arc::clone(&schema) });
         let projection = LogicalPlan::Projection(Projection::try_new(items, Arc::new(rows)).ok()?);
         let plan = super::coerce::coerce(projection, context).ok()?;
@@ -107,10 +86,31 @@ impl CompiledExpressions {
         Some(Self { exprs, schema: Arc::clone(schema.inner()), parameters })
     }
 
+    /// Compiles expressions of an optimized plan, which need no further coercion.
+    pub(super) fn compile_optimized(exprs: Vec<Expr>, input: &DFSchema, state: &QueryState) -> Option<Self> {
+        let (exprs, schema, parameters) = turn_parameters_into_columns(exprs, input)?;
+        let exprs = exprs.iter().map(|expr| state.compile_optimized(expr, &schema).ok()).collect::<Option<_>>()?;
+        Some(Self { exprs, schema: Arc::clone(schema.inner()), parameters })
+    }
+
+    pub(super) fn exprs(&self) -> &[PhysicalExprRef] {
+        &self.exprs
+    }
+
+    /// Returns the columns that [`Self::exprs`] read: those of the input, and then the parameters.
+    pub(super) const fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    /// Returns the index of the input column that an expression is, if it is a bare one.
+    pub(super) fn find_column(&self, at: usize) -> Option<usize> {
+        let index = self.exprs.get(at)?.downcast_ref::<Column>()?.index();
+        (index < self.schema.fields().len() - self.parameters.len()).then_some(index)
+    }
+
     /// Returns the index of the input column that each expression is, if all are bare columns.
     pub fn as_columns(&self) -> Option<Vec<usize>> {
-        let columns = self.exprs.iter().map(|expr| Some(expr.downcast_ref::<Column>()?.index()));
-        self.parameters.is_empty().then(|| columns.collect())?
+        (0..self.exprs.len()).map(|at| self.find_column(at)).collect()
     }
 
     /// Returns whether an expression reads this input column.
@@ -125,18 +125,22 @@ impl CompiledExpressions {
         input: Option<&RecordBatch>,
         parameter: &dyn Fn(usize) -> Option<ScalarValue>,
     ) -> Option<Vec<ArrayRef>> {
-        self.try_evaluate(input, parameter)?.ok()
+        let (columns, rows) = input.map_or((&[][..], 1), |input| (input.columns(), input.num_rows()));
+        self.try_evaluate(columns, rows, parameter)?.ok()
     }
 
     /// Like [`Self::evaluate`], but returns the errors of the expressions themselves.
     pub(super) fn try_evaluate(
         &self,
-        input: Option<&RecordBatch>,
+        input: &[ArrayRef],
+        rows: usize,
         parameter: &dyn Fn(usize) -> Option<ScalarValue>,
     ) -> Option<datafusion::common::Result<Vec<ArrayRef>>> {
-        let (mut columns, rows) = input.map_or((Vec::new(), 1), |input| (input.columns().to_vec(), input.num_rows()));
+        let mut columns = Vec::with_capacity(self.schema.fields().len());
+        columns.extend_from_slice(input);
         for ParameterUse { index, may_be_time } in &self.parameters {
             let value = parameter(*index)
+                .filter(|value| rows <= 1 || value.size() * rows <= REPEATED_BYTES_MAX)
                 .filter(|value| !may_be_time || value.try_as_str().flatten().is_none_or(is_ordinary_time))?;
             columns.push(value.to_array_of_size(rows).ok()?);
         }
@@ -154,6 +158,39 @@ impl CompiledExpressions {
     pub fn evaluate_values(&self, parameter: &dyn Fn(usize) -> Option<ScalarValue>) -> Option<Vec<ScalarValue>> {
         self.evaluate(None, parameter)?.iter().map(|array| ScalarValue::try_from_array(array, 0).ok()).collect()
     }
+}
+
+/// Replaces each use of a parameter with a column after those of `input`, so that the expressions hold for any values.
+/// Returns them with all columns, or `None` if one must be planned with its values.
+fn turn_parameters_into_columns(
+    exprs: Vec<Expr>,
+    input: &DFSchema,
+) -> Option<(Vec<Expr>, Arc<DFSchema>, Vec<ParameterUse>)> {
+    let mut parameters = Vec::new();
+    let mut fields = Vec::new();
+    let mut items = Vec::new();
+    for expr in exprs {
+        let has_type = |is_wanted: fn(&DataType) -> bool| {
+            expr.exists(|part| Ok(is_wanted(&part.get_type(input)?))).unwrap_or(true)
+        };
+        // The scale of a numeric follows from a literal's digits, and shows in text.
+        let may_show_scale = has_parameter(&expr) && has_type(DataType::is_decimal) && has_type(DataType::is_string);
+        if !is_shareable(&expr, input) || is_unbounded(&expr) || may_show_scale {
+            return None;
+        }
+
+        let may_be_time = has_type(DataType::is_temporal);
+        let to_column = |part: Expr| {
+            let Some(index) = parameter_index(&part) else { return Ok(Transformed::no(part)) };
+            let name = format!("\u{1}{}", fields.len());
+            fields.push(Field::clone(&part.to_field(input)?.1).with_name(&name).with_nullable(true));
+            parameters.push(ParameterUse { index, may_be_time });
+            Ok(Transformed::yes(datafusion::logical_expr::ident(name)))
+        };
+        items.push(expr.transform_up(to_column).ok()?.data);
+    }
+    let schema = input.join(&DFSchema::try_from(Schema::new(fields)).ok()?).ok()?;
+    Some((items, Arc::new(schema), parameters))
 }
 
 /// Returns false for `now`, ticks and nanoseconds, which only the planner understands.

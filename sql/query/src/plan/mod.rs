@@ -35,6 +35,7 @@ mod serializable;
 mod series_parameters;
 mod shared_states;
 mod sharing;
+mod small;
 mod snapshots;
 mod stored_mistakes;
 pub mod template;

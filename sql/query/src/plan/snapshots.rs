@@ -289,11 +289,16 @@ impl QuerySnapshots {
 
     /// Returns a copy of a table that reads its snapshot, or `None` if it needs none.
     pub(super) fn bind_table(&self, table: &RelationTable) -> Option<RelationTable> {
+        self.find_plane(table).map(|plane| table.with_plane(plane))
+    }
+
+    /// Returns the data plane that reads the snapshot of a table, or `None` if it needs none.
+    pub(super) fn find_plane(&self, table: &RelationTable) -> Option<Arc<dyn DataPlane>> {
         let kept = self.transaction.as_ref().filter(|kept| matches!(kept.has_table(table.relation()), Ok(true)));
         let kept =
             kept.map(|kept| if table.relation().is_time_series() { &kept.time_series } else { &kept.plain_tables });
         let lease = kept.or(self.statement.as_ref())?;
-        Some(table.with_plane(lease.plane.clone()))
+        Some(lease.plane.clone())
     }
 
     pub(super) fn bind_plan(&self, plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan> {

@@ -88,7 +88,7 @@ pub(crate) fn classify(filter: &Expr, conditions: ConditionBuilder<'_>) -> ScanP
         }
     }
 
-    let columns = filter.column_refs();
+    let columns = std::cell::LazyCell::new(|| filter.column_refs());
     let is_tag = |name: &str| name == "tbname" || relation.tag(name).is_some();
     if relation.kind == RelationKind::Super && !columns.is_empty() && columns.iter().all(|c| is_tag(&c.name)) {
         return ScanPredicate::Tags;

@@ -23,7 +23,7 @@ use super::upsert::take_rows;
 use crate::statement::StatementContext;
 use crate::statement::constraints::keys::KeyConstraint;
 use crate::statement::internal_queries::{inline_parameters, to_ticks};
-use crate::statement::plan_cache::generated::GeneratedQuery;
+use crate::statement::plan_cache::generated::{GeneratedQuery, GeneratedSelect};
 use crate::statement::plan_cache::reuse::PlanCell;
 use crate::statement::row_query::{collect_batch, numbered_items};
 use crate::values::{BoundParameters, Rows};
@@ -214,8 +214,8 @@ struct LockingQuery<'a> {
 
 impl LockingQuery<'_> {
     async fn plan(&self) -> Result<GeneratedQuery<'_>> {
-        GeneratedQuery::prepare(self.context, &self.query, self.context.plan_context(), self.bound.types, &self.cell)
-            .await
+        let select = Arc::new(GeneratedSelect::new(Query::clone(&self.query), Vec::new()));
+        GeneratedQuery::prepare(self.context, select, self.context.plan_context(), self.bound.types, &self.cell).await
     }
 
     async fn read(&self, planned: GeneratedQuery<'_>) -> Result<RecordBatch> {

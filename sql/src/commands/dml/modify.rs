@@ -58,7 +58,7 @@ pub(crate) async fn run_modification(
     let mut table = context.lock_by_name(&statement.table.name, mode, true, need).await?;
     crate::commands::timescale::declarations::check_not_only(context, &statement.table, &table)?;
     context.authorizer().check_modification(statement, &mut table).await?;
-    let target = TargetQuery::build(context, statement, table)?;
+    let target = TargetQuery::build(context, statement, table, cell)?;
     let command = statement.command();
     if target.relation.is_time_series() && context.planner.snapshot.is_some() {
         crate::statement::txn::isolation::check_series_update(context)?;
@@ -144,14 +144,16 @@ impl<'a> RowChanges<'a> {
             RowAction::Update(_) => "the rows to update",
             RowAction::Delete => "the rows to delete",
         };
-        let query = GeneratedQuery::prepare(context, &target.query, target.context(context), bound.types, cell).await?;
+        let query =
+            GeneratedQuery::prepare(context, Arc::clone(&target.select), target.context(context), bound.types, cell)
+                .await?;
 
         let mut changes = Self {
             target,
             editor: target
                 .table
                 .plain_table()
-                .map(|table| RowEditor::new(context, table, assigned_columns(&target.assignments))),
+                .map(|table| RowEditor::new(context, table, assigned_columns(&target.select.assignments))),
             keys: Vec::new(),
             ordinals: Vec::new(),
             second_keys: Vec::new(),
@@ -195,9 +197,9 @@ impl<'a> RowChanges<'a> {
 
     async fn add_plain_rows(&mut self, context: &StatementContext, batch: &RecordBatch) -> Result<()> {
         let Some(editor) = &mut self.editor else { return Ok(()) };
-        let (values, others) = batch.columns()[1..].split_at(self.target.assignments.len());
+        let (values, others) = batch.columns()[1..].split_at(self.target.select.assignments.len());
         let old = rows_from_query(context, editor.table(), batch.column(0), others)?;
-        let assigned = assigned_values(context, &self.target.assignments, values, editor.table().precision())?;
+        let assigned = assigned_values(context, &self.target.select.assignments, values, editor.table().precision())?;
         let rows = editor.change(context, &old, &assigned).await?;
         let Some(returning) = &mut self.returning else { return Ok(()) };
         returning.push(&[row_values(&rows), &others[self.target.relation.columns.len()..]].concat())
@@ -220,12 +222,12 @@ impl<'a> RowChanges<'a> {
     }
 
     async fn add_updates(&mut self, context: &StatementContext, batch: &RecordBatch) -> Result<()> {
-        let TargetQuery { table, relation, assignments, .. } = self.target;
+        let TargetQuery { table, relation, select, .. } = self.target;
         self.reserved.try_grow(batch.num_rows() * size_of::<i64>()).map_err(from_datafusion)?;
         let keys = to_ticks(batch.column(0))?.values().to_vec();
         self.keys.extend_from_slice(&keys);
         let values = &batch.columns()[self.target.key_columns()..];
-        let mut columns = assigned_values(context, assignments, values, table.database.options.precision)?;
+        let mut columns = assigned_values(context, &select.assignments, values, table.database.options.precision)?;
         self.add_returned_rows(batch, &columns)?;
         if let Some(key) = relation.second_key() {
             let values = context.coerce_to_column(batch.column(2), key, table.database.options.precision)?;

@@ -41,7 +41,8 @@ pub(super) async fn try_range_delete(
         return Ok(None);
     }
     context.lock_table_exclusive(&target.relation).await?;
-    let planned = &Box::pin(reuse_or_plan(context, cell, &target.query, target.context(context), bound.types)).await?;
+    let planned =
+        &Box::pin(reuse_or_plan(context, cell, &target.select.query, target.context(context), bound.types)).await?;
     let values = context.parameter_values(bound)?;
     let Some((tables, mut range)) = context.planner.plan_range_delete(planned, values).await? else {
         return Ok(None);

@@ -23,7 +23,7 @@ use super::returning::Returning;
 use crate::statement::StatementContext;
 use crate::statement::authorize::writes::modification_need;
 use crate::statement::constraints::RowChecker;
-use crate::statement::plan_cache::generated::GeneratedQuery;
+use crate::statement::plan_cache::generated::{GeneratedQuery, GeneratedSelect};
 use crate::statement::plan_cache::reuse::PlanCell;
 use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::{numbered_items, stored_column_names};
@@ -43,51 +43,22 @@ pub(super) struct TargetQuery<'a> {
     pub(super) statement: &'a Modification,
     pub(super) table: ResolvedObject,
     pub(super) relation: Arc<Relation>,
-    /// The columns that an UPDATE writes, with their expressions. Empty for DELETE.
-    pub(super) assignments: Vec<(Column, Expr)>,
-    pub(super) query: ast::Query,
+    pub(super) select: Arc<GeneratedSelect>,
     /// Whether the query can return a row several times, because of a join or a set-returning function.
     pub(super) repeats_rows: bool,
 }
 
 impl<'a> TargetQuery<'a> {
-    /// Resolves the statement's columns in its `table`, and builds the query.
+    /// Resolves the statement's columns in its `table`, and builds the query unless `cell` has it.
     pub(super) fn build(
         context: &StatementContext,
         statement: &'a Modification,
         table: ResolvedObject,
+        cell: &PlanCell,
     ) -> Result<Self> {
         let relation = Arc::clone(table.relation()?);
-        let qualifier = statement.table.qualifier();
-        let assignments = match &statement.action {
-            RowAction::Update(written) => resolve_assignments(written, &table)?,
-            RowAction::Delete => Vec::new(),
-        };
-
-        if assignments.iter().any(|(_, value)| contains_set_returning(value)) {
-            fail!(FeatureNotSupported, "set-returning functions are not allowed in UPDATE");
-        }
-        let repeats_rows = !statement.sources.is_empty();
-
-        let mut values: Vec<Expr> = key_names(&relation).iter().map(|name| build::qualified(qualifier, name)).collect();
-        values.extend(assignments.iter().map(|(_, value)| value.clone()));
-        if !statement.returning.is_empty() {
-            values.extend(stored_column_names(&relation).map(|name| build::qualified(qualifier, name)));
-        } else if let Some(plain) = table.plain_table() {
-            let needed = RowChecker::new(context, plain, assigned_columns(&assignments)).input_columns();
-            values.extend(relation.columns.iter().map(|column| match needed.contains(&column.id) {
-                true => build::qualified(qualifier, &column.name),
-                false => build::null(),
-            }));
-        }
-
-        let mut select = select_from_tables(statement);
-        select.projection = numbered_items(values);
-        if !statement.returning.is_empty() {
-            select.projection.extend(ReturnedSources::new(statement).select_items());
-        }
-        select.selection.clone_from(&statement.condition);
-        Ok(Self { statement, table, relation, assignments, query: build::query(select), repeats_rows })
+        let select = cell.find_target(&table.database, relation.suid, || write_select(context, statement, &table))?;
+        Ok(Self { statement, table, relation, select, repeats_rows: !statement.sources.is_empty() })
     }
 
     /// Returns the number of leading columns that identify a row.
@@ -97,7 +68,7 @@ impl<'a> TargetQuery<'a> {
 
     /// Returns the context in which the query is planned. It never uses follower reads.
     pub(super) fn context(&self, context: &StatementContext) -> Arc<PlanContext> {
-        let assigned = self.assignments.iter().map(|(column, _)| Some(column));
+        let assigned = self.select.assignments.iter().map(|(column, _)| Some(column));
         let conditions: Vec<_> = self.table.conditions.iter().map(|condition| TagCondition::clone(condition)).collect();
         let access = ReadAccess::WriteTarget(
             self.relation.suid,
@@ -125,6 +96,42 @@ impl<'a> TargetQuery<'a> {
     }
 }
 
+fn write_select(
+    context: &StatementContext,
+    statement: &Modification,
+    table: &ResolvedObject,
+) -> Result<GeneratedSelect> {
+    let relation = table.relation()?;
+    let qualifier = statement.table.qualifier();
+    let assignments = match &statement.action {
+        RowAction::Update(written) => resolve_assignments(written, table)?,
+        RowAction::Delete => Vec::new(),
+    };
+    if assignments.iter().any(|(_, value)| contains_set_returning(value)) {
+        fail!(FeatureNotSupported, "set-returning functions are not allowed in UPDATE");
+    }
+
+    let mut values: Vec<Expr> = key_names(relation).iter().map(|name| build::qualified(qualifier, name)).collect();
+    values.extend(assignments.iter().map(|(_, value)| value.clone()));
+    if !statement.returning.is_empty() {
+        values.extend(stored_column_names(relation).map(|name| build::qualified(qualifier, name)));
+    } else if let Some(plain) = table.plain_table() {
+        let needed = RowChecker::new(context, plain, assigned_columns(&assignments)).input_columns();
+        values.extend(relation.columns.iter().map(|column| match needed.contains(&column.id) {
+            true => build::qualified(qualifier, &column.name),
+            false => build::null(),
+        }));
+    }
+
+    let mut select = select_from_tables(statement);
+    select.projection = numbered_items(values);
+    if !statement.returning.is_empty() {
+        select.projection.extend(ReturnedSources::new(statement).select_items());
+    }
+    select.selection.clone_from(&statement.condition);
+    Ok(GeneratedSelect::new(build::query(select), assignments))
+}
+
 /// Checks and describes an UPDATE or DELETE, and keeps the plan of its query in `cell`. `declared` has the type oids
 /// that the client gave for the parameters.
 pub(crate) async fn describe_modification(
@@ -137,14 +144,14 @@ pub(crate) async fn describe_modification(
         resolve::table(context.plane(), &context.name_scope(), &statement.table.name, modification_need(statement))
             .await?;
     context.authorizer().check_modification(statement, &mut table).await?;
-    let target = TargetQuery::build(context, statement, table)?;
+    let target = TargetQuery::build(context, statement, table, cell)?;
 
     let mut types: Vec<Option<PgType>> = declared.iter().map(|oid| PgType::from_oid(*oid)).collect();
-    infer_assigned_parameters(&target.assignments, &mut types);
+    infer_assigned_parameters(&target.select.assignments, &mut types);
 
     // A plan that sessions share describes the statement without planning, if all parameter types are known.
     if let Some(types) = types.iter().copied().collect::<Option<Vec<_>>>()
-        && let Some(shared) = GeneratedQuery::find_shared(context, &target.query, &target.context(context), &types)
+        && let Some(shared) = GeneratedQuery::find_shared(context, &target.select, &target.context(context), &types)
     {
         let Some(mut returning) = target.returning(context, shared.template.planned())? else {
             return Ok((types, None));
@@ -155,11 +162,11 @@ pub(crate) async fn describe_modification(
         };
     }
 
-    for (_, value) in target.assignments.iter().filter(|_| target.relation.is_time_series()) {
+    for (_, value) in target.select.assignments.iter().filter(|_| target.relation.is_time_series()) {
         reject_multi_row_value(context, &target, value, &types).await?;
     }
 
-    let planned = context.planner.plan_query(&target.query, target.context(context), &types).await?;
+    let planned = context.planner.plan_query(&target.select.query, target.context(context), &types).await?;
     cell.store_if_reusable(&planned);
     match target.returning(context, &planned)? {
         Some(returning) => returning.describe(context, &planned.parameters).await,

@@ -2,11 +2,12 @@
 //! their syntax trees.
 
 use std::hash::BuildHasher;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use datafusion::common::ScalarValue;
 use model::Result;
+use model::schema::Column;
 use sqlparser::ast::{self, Expr, Value};
 use sqlparser::tokenizer::{Location, Span};
 
@@ -22,9 +23,45 @@ use sql_query::tables::PlanContext;
 use syntax::pgtype::PgType;
 use syntax::visit::for_each_expr_mut;
 
+/// A query that the server has written.
+pub(crate) struct GeneratedSelect {
+    pub(crate) query: ast::Query,
+    /// The columns that an UPDATE writes, with their expressions.
+    pub(crate) assignments: Vec<(Column, Expr)>,
+    masked: OnceLock<MaskedQuery>,
+}
+
+/// A query with its literals separated out.
+struct MaskedQuery {
+    query: Arc<ast::Query>,
+    hash: u64,
+    literals: Vec<String>,
+}
+
+impl GeneratedSelect {
+    pub(crate) fn new(query: ast::Query, assignments: Vec<(Column, Expr)>) -> Self {
+        Self { query, assignments, masked: OnceLock::new() }
+    }
+
+    fn mask(&self, context: &StatementContext) -> &MaskedQuery {
+        self.masked.get_or_init(|| {
+            let mut query = self.query.clone();
+            let mut literals = Vec::new();
+            visit_literals(&mut query, &mut |text, _| literals.push(std::mem::take(text)));
+            MaskedQuery { hash: context.plans.shared.hasher.hash_one(&query), query: Arc::new(query), literals }
+        })
+    }
+}
+
+impl std::fmt::Debug for GeneratedSelect {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.query)
+    }
+}
+
 /// A query that is ready for one execution.
 pub(crate) struct GeneratedQuery<'a> {
-    query: &'a ast::Query,
+    select: Arc<GeneratedSelect>,
     planning: Arc<PlanContext>,
     cell: &'a PlanCell,
     key: Option<TreeKey>,
@@ -37,33 +74,35 @@ enum FoundPlan {
     Own(Box<PlannedQuery>),
 }
 
-/// A query with its literals separated out.
-struct TreeKey {
-    masked: Box<ast::Query>,
-    normalized: NormalizedText,
-}
+/// The key of a query among the shared plans.
+struct TreeKey(String);
 
 impl TreeKey {
-    fn new(context: &StatementContext, query: &ast::Query, planning: &PlanContext, types: &[PgType]) -> Option<Self> {
+    fn new(
+        context: &StatementContext,
+        select: &GeneratedSelect,
+        planning: &PlanContext,
+        types: &[PgType],
+    ) -> Option<Self> {
         let is_shareable = planning.changed_rows.is_empty() && planning.ddl_overlay.is_none();
         if !is_shareable || !context.settings().caches_plans() || context.text.len() > TEXT_MAX {
             return None;
         }
-        let mut masked = Box::new(query.clone());
-        let mut literals = Vec::new();
-        visit_literals(&mut masked, &mut |text, _| literals.push(std::mem::take(text)));
         let oids: Vec<u32> = types.iter().map(|pg_type| pg_type.oid).collect();
-        let hash = context.plans.shared.hasher.hash_one((&masked, &planning.user, &planning.database));
-        let normalized =
-            NormalizedText { key: format!("#{hash:x}{oids:?}"), literals, positions: Vec::new(), child: None };
-        Some(Self { masked, normalized })
+        let parts = (select.mask(context).hash, &planning.user, &planning.database);
+        Some(Self(format!("#{:x}{oids:?}", context.plans.shared.hasher.hash_one(parts))))
     }
 
-    fn find_plan(&self, context: &StatementContext, planning: &PlanContext) -> Option<FoundPlan> {
-        let mut plans = context.plans.shared.list_plans(&self.normalized.key).into_iter();
-        plans.find_map(|plan| {
-            let values = plan.bind_literals(&self.normalized.literals, planning)?;
-            (plan.query.as_ref() == Some(&self.masked) && plan.template.is_valid_for(planning))
+    fn find_plan(
+        &self,
+        context: &StatementContext,
+        select: &GeneratedSelect,
+        planning: &PlanContext,
+    ) -> Option<FoundPlan> {
+        let masked = select.mask(context);
+        context.plans.shared.list_plans(&self.0).into_iter().find_map(|plan| {
+            let values = plan.bind_literals(&masked.literals, planning)?;
+            (plan.query.as_ref() == Some(&masked.query) && plan.template.is_valid_for(planning))
                 .then_some(FoundPlan::Shared(plan, values))
         })
     }
@@ -72,16 +111,19 @@ impl TreeKey {
     async fn store_plan(
         self,
         context: &StatementContext,
-        query: &ast::Query,
+        select: &GeneratedSelect,
         planned: &PlannedQuery,
         values: &[ScalarValue],
     ) {
-        let Self { masked, mut normalized } = self;
+        let Self(key) = self;
         let shared = &context.plans.shared;
-        let key = std::mem::take(&mut normalized.key);
         if matches!(shared.find(&key), CacheLookup::Unseen) || !shared.can_insert(&key) || planned.large {
             return;
         }
+
+        let (query, masked) = (&select.query, select.mask(context));
+        let literals = masked.literals.clone();
+        let mut normalized = NormalizedText { key: String::new(), literals, positions: Vec::new(), child: None };
         let plan = if values.is_empty() {
             // The parts of the query come from several texts, so their positions are not distinct. The gaps are for
             // signs.
@@ -97,7 +139,11 @@ impl TreeKey {
             let template = context.planner.generalize_prepared(query, values, planned).await;
             template.map(|template| CachedPlan { template, slots, child: ChildSlot::Fixed(None), query: None })
         };
-        shared.insert(&key, plan.map(|plan| CachedPlan { query: Some(masked), ..plan }), &planned.context);
+        shared.insert(
+            &key,
+            plan.map(|plan| CachedPlan { query: Some(Arc::clone(&masked.query)), ..plan }),
+            &planned.context,
+        );
     }
 }
 
@@ -152,29 +198,29 @@ impl<'a> GeneratedQuery<'a> {
     /// Finds or makes the plan. `cell` keeps a plan that cannot be shared.
     pub(crate) async fn prepare(
         context: &StatementContext,
-        query: &'a ast::Query,
+        select: Arc<GeneratedSelect>,
         planning: Arc<PlanContext>,
         types: &[PgType],
         cell: &'a PlanCell,
     ) -> Result<Self> {
-        let key = TreeKey::new(context, query, &planning, types);
-        let plan = match key.as_ref().and_then(|key| key.find_plan(context, &planning)) {
+        let key = TreeKey::new(context, &select, &planning, types);
+        let plan = match key.as_ref().and_then(|key| key.find_plan(context, &select, &planning)) {
             Some(plan) => plan,
             None => FoundPlan::Own(Box::new(
-                Box::pin(reuse_or_plan(context, cell, query, Arc::clone(&planning), types)).await?,
+                Box::pin(reuse_or_plan(context, cell, &select.query, Arc::clone(&planning), types)).await?,
             )),
         };
-        Ok(Self { query, planning, cell, key, plan })
+        Ok(Self { select, planning, cell, key, plan })
     }
 
     /// Returns the shared plan of a query that has run before with exactly these types of parameters.
     pub(crate) fn find_shared(
         context: &StatementContext,
-        query: &ast::Query,
+        select: &GeneratedSelect,
         planning: &PlanContext,
         types: &[PgType],
     ) -> Option<Arc<CachedPlan>> {
-        match TreeKey::new(context, query, planning, types)?.find_plan(context, planning)? {
+        match TreeKey::new(context, select, planning, types)?.find_plan(context, select, planning)? {
             FoundPlan::Shared(plan, _) => Some(plan),
             FoundPlan::Own(_) => None,
         }
@@ -197,17 +243,16 @@ impl<'a> GeneratedQuery<'a> {
                 if let Ok(Some((schema, stream))) =
                     Box::pin(context.planner.run_template(&plan.template, values, None, &self.planning)).await
                 {
-                    context
-                        .plans
-                        .shared
-                        .record_hit(self.key.as_ref().map(|key| key.normalized.key.as_str()), Duration::ZERO);
+                    context.plans.shared.record_hit(self.key.as_ref().map(|key| key.0.as_str()), Duration::ZERO);
                     return Ok(Rows { columns: plan.template.columns(), schema, stream, tag: "SELECT", binary: false });
                 }
-                Box::new(Box::pin(reuse_or_plan(context, self.cell, self.query, self.planning, bound.types)).await?)
+                Box::new(
+                    Box::pin(reuse_or_plan(context, self.cell, &self.select.query, self.planning, bound.types)).await?,
+                )
             }
             FoundPlan::Own(planned) => {
                 if let Some(key) = self.key {
-                    Box::pin(key.store_plan(context, self.query, &planned, &values)).await;
+                    Box::pin(key.store_plan(context, &self.select, &planned, &values)).await;
                 }
                 planned
             }

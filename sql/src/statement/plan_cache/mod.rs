@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | `normalized`, `shared` | the plan of a query | its text without literals | all sessions |
 //! | `generated` | the plan that finds rows to change or lock | its syntax tree without literals | all sessions |
-//! | `statements` | a prepared query | its text and parameter types | one session |
+//! | `statements` | a prepared statement | its text and parameter types | one session |
 //! | `select_lists` | compiled VALUES, defaults, checks, ON CONFLICT and RETURNING | their expressions | one session |
 //! | `reuse` | the plan of a prepared statement | the statement | its executions |
 

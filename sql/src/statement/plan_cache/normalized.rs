@@ -3,12 +3,13 @@
 //!
 //! Quoted literals and numbers are removed from the text ([`NormalizedText`]), and the rest is looked up in the shared
 //! plans. [`parameterize`] decides once which literals become parameters. These are the counts of LIMIT and OFFSET, and
-//! literals that are compared directly with a column in a conjunct of WHERE, so that the column gives their type. All
-//! other literals must match exactly.
+//! literals that are compared directly with a column, so that the column gives their type. For time series, that must
+//! be in a conjunct of WHERE. All other literals must match exactly.
 //!
 //! Nothing here can fail: in case of doubt the query is planned normally, which reports any error. Start reading at
 //! [`PlanCache::find_cached_query`].
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{Field, FieldRef};
@@ -22,13 +23,13 @@ use crate::statement::StatementContext;
 use crate::values::TransactionStatus;
 use sql_query::plan::PlannedQuery;
 use sql_query::plan::template::literal_type::LiteralType;
-use sql_query::plan::template::scanned_schemas;
+use sql_query::plan::template::{reads_only_plain_tables, scanned_schemas};
 use sql_query::tables::PlanContext;
-use syntax::build::fold_ident;
+use syntax::build::{fold_ident, fold_name_parts};
 use syntax::parser::fragments::{Fragment, take_fragment};
 use syntax::parser::markers::position_of;
 use syntax::statement::{ParsedStatement, ParserOptions, Statement};
-use syntax::visit::for_each_expr_mut;
+use syntax::visit::{VisitMut, VisitorMut, for_each_expr_mut};
 
 /// The maximum length in bytes of a query that is looked up in the plan cache. Longer queries are slow enough that
 /// caching gains little.
@@ -232,7 +233,8 @@ pub(super) async fn build_cached_plan(context: &StatementContext, candidate: &Ca
 
     // Try the most general plan first. A level that yields the same parameters as the one that failed is skipped.
     let mut failed_slots = None;
-    for level in [ParameterizeLevel::Counts, ParameterizeLevel::Numbers, ParameterizeLevel::Texts] {
+    use ParameterizeLevel::{Counts, Everywhere, Numbers, Texts};
+    for level in [Everywhere, Counts, Numbers, Texts] {
         let Some(ParameterizedQuery { query, slots, fields, values }) =
             parameterize(query, *offset, planned, normalized, level)
         else {
@@ -266,6 +268,8 @@ enum ParameterizeLevel {
     Numbers,
     /// Like `Numbers`, but the values of LIMIT, OFFSET and SET also become parameters of the cached plan.
     Counts,
+    /// Like `Counts`, but in plain tables also the comparisons in joins, subqueries and below OR.
+    Everywhere,
 }
 
 /// A query with parameters instead of literals.
@@ -319,7 +323,7 @@ fn parameterize(
         parameterizer.visit_conjuncts(selection);
     }
     // The query of an UPDATE has the values of SET in its select list.
-    if planned.context.has_write_target() && !planned.context.tdengine_functions && level == ParameterizeLevel::Counts {
+    if planned.context.has_write_target() && !planned.context.tdengine_functions && level >= ParameterizeLevel::Counts {
         for item in &mut select.projection {
             if let ast::SelectItem::ExprWithAlias { expr, .. } = item {
                 super::generated::visit_assigned_literals(expr, &mut |literal, literal_type| {
@@ -331,6 +335,10 @@ fn parameterize(
         }
     }
     parameterizer.replace_limit(&mut query.limit_clause);
+    if level == ParameterizeLevel::Everywhere && reads_only_plain_tables(&planned.plan) && !renames_columns(&mut query)
+    {
+        for_each_expr_mut(&mut query, |expr| parameterizer.visit_comparison(expr));
+    }
 
     let Parameterizer { slots, mut extracted, .. } = parameterizer;
     // Parameters are numbered in the order of the text, which is also the order of their values.
@@ -351,6 +359,28 @@ fn parameterize(
 
     renumber_placeholders(&mut query, &parameter_numbers);
     Some(ParameterizedQuery { query, slots, fields, values })
+}
+
+/// Returns whether a subquery could give the name of a table's column to something else.
+fn renames_columns(query: &mut ast::Query) -> bool {
+    struct Finder;
+    impl VisitorMut for Finder {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<()> {
+            if query.with.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        }
+
+        fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+            match table {
+                TableFactor::Table { args: None, alias, .. } if alias.iter().all(|alias| alias.columns.is_empty()) => {
+                    ControlFlow::Continue(())
+                }
+                _ => ControlFlow::Break(()),
+            }
+        }
+    }
+    query.visit_dyn(&mut Finder).is_break()
 }
 
 /// Renames each temporary placeholder `#i`, which stands for the query's literal with index `i`, to `$n`, where `n` is
@@ -393,6 +423,12 @@ impl<'a> Parameterizer<'a> {
                 self.visit_conjuncts(left);
                 self.visit_conjuncts(right);
             }
+            _ => self.visit_comparison(expr),
+        }
+    }
+
+    fn visit_comparison(&mut self, expr: &mut Expr) {
+        match expr {
             Expr::BinaryOp { left, op, right } if is_comparison(op) => {
                 if let Some(column) = self.column(left) {
                     self.replace_operand(column, right);
@@ -419,6 +455,15 @@ impl<'a> Parameterizer<'a> {
         let ident = match expr {
             Expr::Identifier(ident) => ident,
             Expr::CompoundIdentifier(parts) => parts.last()?,
+            // These keep the type of a text.
+            Expr::Function(call)
+                if self.level == ParameterizeLevel::Everywhere
+                    && let [name] = &fold_name_parts(&call.name)[..]
+                    && matches!(name.as_str(), "lower" | "upper")
+                    && let [text] = syntax::build::arguments(call)?[..] =>
+            {
+                return self.column(text).filter(|text| LiteralType::for_column(text, true) == Some(LiteralType::Text));
+            }
             _ => return None,
         };
         (self.column)(&fold_ident(ident))

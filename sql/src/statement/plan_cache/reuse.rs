@@ -4,15 +4,17 @@
 //! the second run on, it becomes a [`PlanTemplate`] if possible. In all other cases the query is planned again. Start
 //! reading at [`PlanCache::run_fresh_plan`] and [`PlanCache::run_prepared_query`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use datafusion::common::ScalarValue;
-use model::{DataPlane, Result, fail};
+use model::catalog::Database;
+use model::{DataPlane, Result, Suid, fail};
 use parking_lot::Mutex;
 use sqlparser::ast;
 
 use super::PlanCache;
+use super::generated::GeneratedSelect;
 use super::normalized::{CacheCandidate, NormalizedText, PlanMatch};
 use crate::statement::StatementContext;
 use crate::values::Rows;
@@ -70,6 +72,8 @@ pub(crate) struct PlanState {
     text_to_cache: Option<NormalizedText>,
     /// The time spent parsing and planning before the statement ran.
     planning_time: Duration,
+    /// The query that finds the rows of an UPDATE or DELETE, with the database and table that it was written for.
+    target: Option<(Weak<Database>, Suid, Arc<GeneratedSelect>)>,
 }
 
 /// A shared, mutable handle to the plan of a prepared statement. The plan changes as the statement runs.
@@ -123,6 +127,23 @@ impl PlanCell {
         Ok(has_same_types && planned.is_current(plane.as_ref(), &context).await?)
     }
 
+    /// Returns the query that finds the rows to change in a table. It is built again after any DDL in the database.
+    pub(crate) fn find_target(
+        &self,
+        database: &Arc<Database>,
+        table: Suid,
+        build: impl FnOnce() -> Result<GeneratedSelect>,
+    ) -> Result<Arc<GeneratedSelect>> {
+        if let Some((known, suid, select)) = &self.0.lock().target
+            && (known.as_ptr(), *suid) == (Arc::as_ptr(database), table)
+        {
+            return Ok(Arc::clone(select));
+        }
+        let select = Arc::new(build()?);
+        self.0.lock().target = Some((Arc::downgrade(database), table, Arc::clone(&select)));
+        Ok(select)
+    }
+
     fn planned(&self) -> Option<PlannedQuery> {
         self.0.lock().planned.clone()
     }
@@ -149,7 +170,8 @@ impl PlanCell {
     }
 
     fn store_plan(&self, planned: &PlannedQuery) {
-        *self.0.lock() = PlanState { planned: planned.without_overlay(), ..PlanState::default() };
+        let mut plan = self.0.lock();
+        *plan = PlanState { planned: planned.without_overlay(), target: plan.target.take(), ..PlanState::default() };
     }
 
     /// Stores a plan that contains the current time. Each execution is planned again until the plan has a template.

@@ -47,7 +47,7 @@ pub(crate) struct CachedPlan {
     pub(crate) slots: Vec<LiteralSlot>,
     pub(super) child: super::child_names::ChildSlot,
     /// The query without its literals, if the key is only a hash of that.
-    pub(super) query: Option<Box<sqlparser::ast::Query>>,
+    pub(super) query: Option<Arc<sqlparser::ast::Query>>,
 }
 
 impl CachedPlan {

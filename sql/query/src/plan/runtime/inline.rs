@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
-use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use futures::StreamExt;
 use model::scan::{RowStream, ScanRequest};
@@ -38,17 +37,12 @@ pub(in crate::plan) fn is_light(logical: &LogicalPlan, physical: &Arc<dyn Execut
 fn has_few_rows(leaf: &Arc<dyn ExecutionPlan>) -> bool {
     match leaf.downcast_ref().map(VgroupScanExec::requests) {
         Some([(_, ScanRequest::Rows(rows))]) => rows.limit.is_some_and(|limit| limit <= ROWS_MAX),
-        Some([(_, ScanRequest::Keyed(keyed))]) => {
-            keyed.keys.len() <= ROWS_MAX && keyed.columns == keyed.rows.relation.primary_key
-        }
-        _ => {
-            leaf.is::<PlaceholderRowExec>() || leaf.downcast_ref().is_some_and(VgroupAggregateExec::reads_only_end_rows)
-        }
+        _ => leaf.downcast_ref().is_some_and(VgroupAggregateExec::reads_only_end_rows),
     }
 }
 
 /// Returns whether a plan calls no scalar function and matches no pattern, either of which can take any time.
-pub(in crate::plan) fn has_cheap_expressions(plan: &LogicalPlan) -> bool {
+fn has_cheap_expressions(plan: &LogicalPlan) -> bool {
     use Operator::{And, Eq, Gt, GtEq, Lt, LtEq, NotEq, Or};
     let is_cheap = |expr: &Expr| match expr {
         Expr::BinaryExpr(binary) => {

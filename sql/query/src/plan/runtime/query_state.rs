@@ -198,6 +198,11 @@ impl QueryState {
         create_physical_expr(&expr, schema, &self.props, &PhysicalPlanningContext::default())
     }
 
+    /// Compiles an expression of an optimized plan as it is.
+    pub(crate) fn compile_optimized(&self, expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
+        create_physical_expr(expr, schema, &self.props, &PhysicalPlanningContext::default())
+    }
+
     /// Returns the shared state that provides the functions and rules.
     pub(crate) fn shared(&self) -> &SessionState {
         &self.shared

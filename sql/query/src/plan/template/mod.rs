@@ -1,7 +1,8 @@
 //! Plan templates, which are shared by queries that differ only in their literal values.
 //!
-//! A [`PlanTemplate`] is an optimized logical plan with parameters in its predicates and in LIMIT. After its first
-//! execution, its physical plan can be cached too ([`CachedPhysicalPlan`]), provided that the scans evaluate all
+//! A [`PlanTemplate`] is an optimized logical plan with parameters. Over a few rows of plain tables, it runs as a
+//! [`SmallPlan`]. Otherwise it needs operators, and can have parameters only in its predicates and in LIMIT. After its
+//! first execution, its physical plan can be cached too ([`CachedPhysicalPlan`]), provided that the scans evaluate all
 //! parameterized predicates themselves. For the same LIMIT, only the leaves then differ: they read other tables,
 //! another time range or other value ranges.
 //!
@@ -11,6 +12,7 @@
 //!
 //! Start reading at [`Planner::build_template`].
 
+mod build;
 mod derived;
 pub mod literal_type;
 mod outputs;
@@ -20,12 +22,12 @@ pub mod relative_time;
 use std::mem::Discriminant;
 use std::sync::Arc;
 
-use datafusion::arrow::datatypes::{FieldRef, SchemaRef};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::default_table_source::source_as_provider;
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
-use datafusion::common::{DFSchema, Result as DataFusionResult, ScalarValue};
-
+use datafusion::common::{Result as DataFusionResult, ScalarValue};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::Optimizer;
 use datafusion::optimizer::push_down_limit::PushDownLimit;
@@ -33,33 +35,35 @@ use futures::StreamExt;
 use model::scan::RowStream;
 use model::{Result, SqlState};
 use parking_lot::Mutex;
-use sqlparser::ast;
 
 use super::coerce::distant_times::{holds_nanos, is_distant_value};
-use super::compiled::{CompiledExpressions, is_shareable};
+use super::compiled::CompiledExpressions;
 use super::latest::has_narrowed_scan;
 use super::rules::spills::Strategy;
 use super::runtime::inline;
-use super::runtime::planner_pool::inline_budget;
 use super::runtime::query_state::QueryState;
 use super::runtime::tuning::{has_join, is_large_aggregation, tune_plan};
-use super::scans::{all_nodes, bind_overlay, list_scans, map_tables, number_scans};
-use super::shared_states::PlanShape;
+use super::scans::{all_tables, bind_overlay, list_scans, map_tables};
+use super::small::SmallPlan;
 use super::snapshots::QuerySnapshots;
-use super::{PlannedQuery, Planner, parameter_field, planning_error, with_deadline};
+use super::{PlannedQuery, Planner, planning_error, with_deadline};
 use crate::tables::PlanContext;
-use crate::tables::filter::{ScanPredicate, has_parameter};
+use crate::tables::filter::ScanPredicate;
 use crate::tables::table::RelationTable;
 use crate::tree::{PlanTree, Tree};
 use outputs::OutputList;
 use physical::{CachedPhysicalPlan, PlanInstance, TemplateTargets, is_optimized_away};
-use syntax::pgtype::{OutputColumn, PgType};
+use syntax::pgtype::OutputColumn;
 
 /// A reusable plan for queries that differ only in their literal values.
 pub struct PlanTemplate {
     planned: PlannedQuery,
-    /// The optimized plan. Parameters occur only in predicates and in LIMIT.
+    /// The optimized plan.
     plan: LogicalPlan,
+    /// The steps that are tried first.
+    small: Option<SmallPlan>,
+    /// Whether `plan` can also run as operators. Otherwise a query with too many rows is planned again.
+    has_operators: bool,
     /// The scans of the plan, indexed by scan number.
     scans: Vec<TemplateScan>,
     /// Whether the plan is a simple single-table plan; see [`PlanShape`].
@@ -169,18 +173,18 @@ impl PlanTemplate {
         if nothing || self.used_parameters.iter().any(|at| values.get(*at).is_none_or(ScalarValue::is_null)) {
             return None;
         }
-        // Only planning from scratch rounds such times, keeps their nanoseconds through a change of zone, or compares
-        // them with nanoseconds, which cannot hold them.
-        let keeps_nanos = self.planned.context.precision() == model::Precision::Nano;
-        let needs_coercion = |value: &ScalarValue| match value {
-            ScalarValue::TimestampNanosecond(_, zone) => !keeps_nanos || zone.is_none(),
-            ScalarValue::List(list) => holds_nanos(&list.value_type()),
-            _ => keeps_nanos && value.data_type().is_temporal() && is_distant_value(value, &self.planned.context),
-        };
-        if values.iter().any(needs_coercion) {
-            return None;
-        }
         self.scans.iter().map(|scan| scan.bind_filters(values)).collect()
+    }
+
+    /// Returns whether only planning from scratch can use a value. It rounds times, keeps their nanoseconds through a
+    /// change of zone, and compares distant ones with nanoseconds, which cannot hold them.
+    fn needs_coercion(&self, value: &ScalarValue) -> bool {
+        let keeps_nanos = || self.planned.context.precision() == model::Precision::Nano;
+        match value {
+            ScalarValue::TimestampNanosecond(_, zone) => zone.is_none() || !keeps_nanos(),
+            ScalarValue::List(list) => holds_nanos(&list.value_type()),
+            _ => value.data_type().is_temporal() && keeps_nanos() && is_distant_value(value, &self.planned.context),
+        }
     }
 
     /// Returns whether a statement in `context` would be planned in the same way as this template.
@@ -217,152 +221,19 @@ impl PlanTemplate {
     }
 }
 
+/// The result of a template, before its select list.
+struct StartedPlan {
+    schema: SchemaRef,
+    rows: RowStream,
+    /// Whether the first batch may be an error that planning from scratch avoids.
+    may_restart: bool,
+}
+
+fn stream_batch(rows: RecordBatch) -> RowStream {
+    futures::stream::iter((rows.num_rows() > 0).then_some(Ok(rows))).boxed()
+}
+
 impl Planner {
-    /// Builds a template from `query`, whose parameters have the types in `fields`. Its relative times become further
-    /// parameters. With `values`, it must mean the same as `original`.
-    pub async fn generalize(
-        &self,
-        mut query: ast::Query,
-        mut fields: Vec<FieldRef>,
-        values: &[ScalarValue],
-        original: &PlannedQuery,
-    ) -> Option<PlanTemplate> {
-        let context = Arc::new(PlanContext { embeds_now: Arc::default(), ..PlanContext::clone(&original.context) });
-        let time_offsets = match original.context.embeds_now() {
-            true => relative_time::replace_with_parameters(&mut query, fields.len(), &context),
-            false => Vec::new(),
-        };
-        let values = relative_time::append_values(values, &time_offsets, context.now_us);
-        fields.extend((fields.len()..values.len()).map(|index| parameter_field(index, PgType::TIMESTAMPTZ)));
-
-        let general = self.plan_parameterized(&query, context, fields).await.ok()?;
-        let template = self.build_template(&general, &values, &original.plan)?;
-
-        // No client sees the columns of the values that an UPDATE assigns.
-        let is_same = match template.outputs {
-            Some(_) => {
-                let get_type = |column: &OutputColumn| column.pg_type;
-                template.columns().iter().map(get_type).eq(original.columns.iter().map(get_type))
-            }
-            None => template.columns() == original.columns,
-        };
-        is_same.then_some(PlanTemplate { time_offsets, ..template })
-    }
-
-    /// Applies [`Self::generalize`] to a prepared query.
-    pub async fn generalize_prepared(
-        &self,
-        query: &ast::Query,
-        values: &[ScalarValue],
-        planned: &PlannedQuery,
-    ) -> Option<PlanTemplate> {
-        let fields =
-            planned.parameters.iter().enumerate().map(|(index, pg_type)| parameter_field(index, *pg_type)).collect();
-        let original = PlannedQuery { plan: self.bind_parameters(planned, values.to_vec()).ok()?, ..planned.clone() };
-        self.generalize(query.clone(), fields, values, &original).await
-    }
-
-    async fn plan_parameterized(
-        &self,
-        query: &ast::Query,
-        context: Arc<PlanContext>,
-        fields: Vec<FieldRef>,
-    ) -> Result<PlannedQuery> {
-        let names = crate::tables::names::resolve(self.plane.as_ref(), query, &context).await?;
-        inline_budget().run(|| {
-            let draft = self.lower_query(query, &names, context)?;
-            let fields = fields.into_iter().map(Some).collect();
-            let plan = self.build_logical(&draft.state, &draft.lowered, &draft.context, fields, query)?;
-            Ok(draft.finish(plan))
-        })?
-    }
-
-    /// Builds a template from the parameterized query `planned`, or returns `None` if the query is not suitable.
-    ///
-    /// `original` is the plan of the same query written with literals, and `values` are those literals. As a check, the
-    /// template must give an equivalent plan when it is bound to `values`.
-    pub fn build_template(
-        &self,
-        planned: &PlannedQuery,
-        values: &[ScalarValue],
-        original: &LogicalPlan,
-    ) -> Option<PlanTemplate> {
-        inline_budget().run(|| self.optimize_template(planned, values, original)).ok()?
-    }
-
-    fn optimize_template(
-        &self,
-        planned: &PlannedQuery,
-        values: &[ScalarValue],
-        original: &LogicalPlan,
-    ) -> Option<PlanTemplate> {
-        let is_simple = PlanShape::from_plan(&planned.plan).simple;
-        if planned.large
-            || !planned.is_cacheable()
-            || !(is_simple || planned.context.pushdown.hash_joins)
-            || !has_only_cacheable_functions(&planned.plan)
-        {
-            return None;
-        }
-
-        // A template outlives its statement and serves other sessions, so it must not keep this one's state.
-        let context = Arc::new(planned.context.detached());
-        let catalogs = crate::tables::system::catalog_context(&self.plane, &context.catalog, &context);
-        let planned =
-            PlannedQuery { catalogs: Arc::clone(&catalogs), ..planned.bind_context(Arc::clone(&context)).ok()? };
-
-        // The values that an UPDATE assigns have parameters, which a cached plan cannot bind in a select list.
-        let (outputs, plan, original) =
-            match (is_simple && context.has_write_target()).then(|| OutputList::split_off(&planned.plan)).flatten() {
-                Some((list, rest)) if list.compile(self, &planned, values).is_some() => {
-                    (Some(list), rest, OutputList::split_off(original)?.1)
-                }
-                _ => (None, planned.plan.clone(), original.clone()),
-            };
-
-        // An expression of parameters becomes a parameter of its own, so that a scan can take it as a bound.
-        let state = self.states.for_execution(&planned.plan, &context, &catalogs);
-        let (plan, derived) = derived::extract_parameters(plan, values.len()).ok()?;
-        let derived = if derived.is_empty() {
-            None
-        } else {
-            Some(CompiledExpressions::compile(derived, &DFSchema::empty(), &state, &context)?)
-        };
-        let values = &append_derived(values, derived.as_ref())?;
-
-        let plan = Session::optimize(&state, &plan).and_then(number_scans).ok()?;
-        let scans: Vec<_> = list_scans(&plan)?.into_iter().map(TemplateScan::new).collect();
-        let is_supported = match scans.first() {
-            None => {
-                inline::has_cheap_expressions(&planned.plan)
-                    && planned.plan.inputs().iter().all(|input| matches!(input, LogicalPlan::EmptyRelation(_)))
-            }
-            Some(scan) if is_simple => scan.table.reads_stored_rows(),
-            Some(_) => has_narrowed_scan(&plan),
-        } || has_join(&plan) && super::join_order::is_supported(&plan);
-        if !is_supported || !has_only_bindable_parameters(&plan) {
-            return None;
-        }
-
-        // The optimizer may treat a literal differently from a parameter, so compare the two plans. A fresh state makes
-        // it generate the same aliases again.
-        let bound = bind_plan(&plan, values, &state).ok()?;
-        let state = self.states.for_execution(&planned.plan, &context, &catalogs);
-        let expected = Session::optimize(&state, &original).ok()?;
-        are_plans_equivalent(&bound, &expected).then(|| PlanTemplate {
-            limit_parameters: find_parameters(&plan, |node| matches!(node, LogicalPlan::Limit(_))),
-            used_parameters: find_parameters(&plan, |_| true),
-            outputs,
-            planned,
-            plan,
-            scans,
-            is_simple,
-            time_offsets: Vec::new(),
-            derived,
-            cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: false }),
-        })
-    }
-
     /// Runs a template with `values`. Returns `None` if the statement must be planned from scratch instead. `child`
     /// replaces the child table that the template reads, and must have the same [`PlanTemplate::parent_of`].
     ///
@@ -391,8 +262,66 @@ impl Planner {
             None => None,
         };
         let Some(values) = &append_derived(values, template.derived.as_ref()) else { return Ok(None) };
-        let Some(filters) = template.bind_filters(values) else { return Ok(None) };
+        if values.iter().any(|value| template.needs_coercion(value)) {
+            return Ok(None);
+        }
 
+        let started = match self.run_steps(template, values, context).await? {
+            Some(rows) => Some(StartedPlan { schema: rows.schema(), rows: stream_batch(rows), may_restart: false }),
+            None if template.has_operators => Box::pin(self.run_operators(template, values, child, context)).await?,
+            None => None,
+        };
+        let Some(StartedPlan { mut schema, mut rows, may_restart }) = started else { return Ok(None) };
+        if let Some((list, compiled)) = outputs {
+            (schema, rows) = list.apply(compiled, values.clone(), rows);
+        }
+
+        // Wait for the first batch if planning from scratch could avoid a failure: it can choose a plan that needs less
+        // memory, take a new snapshot, or use newer definitions.
+        if may_restart || template.outputs.is_some() {
+            rows = match rows.next().await {
+                Some(Err(error))
+                    if template.outputs.is_some()
+                        || matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) =>
+                {
+                    return Ok(None);
+                }
+                first => futures::stream::iter(first).chain(rows).boxed(),
+            };
+        }
+        Ok(Some((schema, rows)))
+    }
+
+    /// Returns the whole result of a template's small plan, or `None` if it has none that serves this execution.
+    async fn run_steps(
+        &self,
+        template: &PlanTemplate,
+        values: &[ScalarValue],
+        context: &PlanContext,
+    ) -> Result<Option<RecordBatch>> {
+        let needs_stages = context.distributed_rows_min == Some(0) && self.worker_for(context).is_some();
+        let Some(small) = template.small.as_ref().filter(|small| !needs_stages && small.is_due()) else {
+            return Ok(None);
+        };
+        if !template.planned.revalidate_lookups(self.plane.as_ref()).await? {
+            return Ok(None);
+        }
+        let snapshots = match template.scans.len() <= 1 && self.snapshot.is_none() {
+            true => QuerySnapshots::default(),
+            false => Box::pin(QuerySnapshots::choose(self, &template.plan, context)).await?,
+        };
+        small.run(values, context, &snapshots).await
+    }
+
+    /// Starts the operators of a template, or returns `None` if they do not serve these values.
+    async fn run_operators(
+        &self,
+        template: &PlanTemplate,
+        values: &[ScalarValue],
+        child: Option<&str>,
+        context: &PlanContext,
+    ) -> Result<Option<StartedPlan>> {
+        let Some(filters) = template.bind_filters(values) else { return Ok(None) };
         let snapshots = match template.is_simple && self.snapshot.is_none() {
             true => QuerySnapshots::default(),
             false => QuerySnapshots::choose(self, &template.plan, context).await?,
@@ -425,28 +354,10 @@ impl Planner {
             return Ok(None);
         }
 
-        let mut schema = plan.schema();
-        let may_restart = !template.scans.is_empty() || !runs_inline && Strategy::FASTEST.fallback(&plan).is_some();
-        let mut stream =
-            snapshots.keep_for(if runs_inline { inline::run(&plan, tasks)? } else { self.run_plan(plan, tasks)? });
-        if let Some((list, compiled)) = outputs {
-            (schema, stream) = list.apply(compiled, values.clone(), stream);
-        }
-
-        // Wait for the first batch if planning from scratch could avoid a failure: it can choose a plan that needs less
-        // memory, take a new snapshot, or use newer definitions.
-        if may_restart || template.outputs.is_some() {
-            stream = match stream.next().await {
-                Some(Err(error))
-                    if template.outputs.is_some()
-                        || matches!(error.state(), SqlState::OutOfMemory | SqlState::SerializationFailure) =>
-                {
-                    return Ok(None);
-                }
-                first => futures::stream::iter(first).chain(stream).boxed(),
-            };
-        }
-        Ok(Some((schema, stream)))
+        let schema = plan.schema();
+        let may_restart = !template.scans.is_empty() || Strategy::FASTEST.fallback(&plan).is_some();
+        let rows = if runs_inline { inline::run(&plan, tasks)? } else { self.run_plan(plan, tasks)? };
+        Ok(Some(StartedPlan { schema, rows: snapshots.keep_for(rows), may_restart }))
     }
 
     /// Returns the physical plan of a template for `values`, from the cache if possible. `filters` holds the bound
@@ -539,42 +450,15 @@ pub fn scanned_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
     Some(list_scans(plan)?.iter().map(|(table, _)| table.schema()).collect())
 }
 
-/// Returns whether parameters occur only in scans, filters and LIMIT.
-fn has_only_bindable_parameters(plan: &LogicalPlan) -> bool {
-    all_nodes(plan, |node| match node {
-        LogicalPlan::TableScan(_) | LogicalPlan::Filter(_) | LogicalPlan::Limit(_) => true,
-        other => !other.expressions().iter().any(has_parameter),
-    })
-}
-
-/// Returns the indexes of the parameters in some nodes of a plan.
-fn find_parameters(plan: &LogicalPlan, is_searched: fn(&LogicalPlan) -> bool) -> Vec<usize> {
-    let mut places = Vec::new();
-    let _ = plan.visit_nodes(|node| {
-        if is_searched(node) {
-            node.visit_exprs(|expr| {
-                expr.apply(|expr| {
-                    places.extend(parameter_index(expr));
-                    Ok(TreeNodeRecursion::Continue)
-                })
-            })?;
-        }
-        Ok(TreeNodeRecursion::Continue)
-    });
-    places
+/// Returns whether a plan reads only plain tables.
+pub fn reads_only_plain_tables(plan: &LogicalPlan) -> bool {
+    all_tables(plan, RelationTable::is_plain)
 }
 
 /// Returns the zero-based index of the parameter if `expr` is one.
 pub(super) fn parameter_index(expr: &Expr) -> Option<usize> {
     let Expr::Placeholder(parameter) = expr else { return None };
     parameter.id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)
-}
-
-fn has_only_cacheable_functions(plan: &LogicalPlan) -> bool {
-    all_nodes(plan, |node| {
-        let schema = datafusion::logical_expr::utils::merge_schema(&node.inputs());
-        node.expressions().iter().all(|expr| !expr.is_volatile() && is_shareable(expr, &schema))
-    })
 }
 
 /// Appends the values of the derived parameters.
@@ -605,7 +489,7 @@ fn bind_plan(plan: &LogicalPlan, values: &[ScalarValue], state: &QueryState) -> 
     Optimizer::with_rules(vec![Arc::new(PushDownLimit::new())]).optimize(plan, state, |_, _| {})
 }
 
-fn bind_expr(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed<Expr>> {
+pub(super) fn bind_expr(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed<Expr>> {
     expr.transform_up(|expr| match (&expr, parameter_index(&expr).and_then(|at| values.get(at))) {
         (_, Some(value)) => Ok(Transformed::yes(Expr::Literal(value.clone(), None))),
         (Expr::Placeholder(parameter), None) => {
@@ -613,24 +497,4 @@ fn bind_expr(expr: Expr, values: &[ScalarValue]) -> DataFusionResult<Transformed
         }
         _ => Ok(Transformed::no(expr)),
     })
-}
-
-/// Returns whether two optimized plans are equivalent. Scans are compared by the data that they read rather than by the
-/// form of their predicates.
-fn are_plans_equivalent(one: &LogicalPlan, other: &LogicalPlan) -> bool {
-    let (Some(scans), Some(others)) = (list_scans(one), list_scans(other)) else { return false };
-    let alike = scans.iter().zip(&others).all(|((table, filters), (other, others))| {
-        table.reads_end_rows() == other.reads_end_rows() && table.reads_same_data(filters, others)
-    });
-    let outline = |plan: &LogicalPlan| {
-        let bare = plan.clone().rewrite_nodes_up(|node| match node {
-            LogicalPlan::TableScan(mut scan) => {
-                scan.filters.clear();
-                Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
-            }
-            other => Ok(Transformed::no(other)),
-        });
-        bare.data().ok()
-    };
-    alike && outline(one).is_some_and(|one| Some(one) == outline(other))
 }

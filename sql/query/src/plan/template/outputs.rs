@@ -93,7 +93,8 @@ impl OutputList {
     ) -> (SchemaRef, RowStream) {
         let mut schema = Arc::clone(&self.schema);
         let rows = rows.map(move |batch| {
-            let columns = compiled.try_evaluate(Some(&batch?), &|index| values.get(index).cloned());
+            let batch = batch?;
+            let columns = compiled.try_evaluate(batch.columns(), batch.num_rows(), &|index| values.get(index).cloned());
             let columns =
                 columns.ok_or_else(|| Error::internal("the parameters need another plan"))?.map_err(from_datafusion)?;
             if let Ok(batch) = RecordBatch::try_new(Arc::clone(&schema), columns.clone()) {

@@ -3,6 +3,7 @@
 //! The schema of a time series has its columns, its tags and a hidden `tbname`. That of a plain table has its columns
 //! and a hidden `_rowid`. A child table is treated as its super table, restricted to one table name.
 
+mod lookup;
 mod restrictions;
 
 use std::fmt;
@@ -27,6 +28,7 @@ use model::schema::{Relation, RelationKind};
 use model::write::Overlay;
 use model::{ColumnId, DataPlane, Precision, TimeRange, VgroupId};
 
+pub(crate) use self::lookup::LookupRequest;
 use self::restrictions::ScanRestrictions;
 use super::conditions::ConditionBuilder;
 use super::filter::{ScanPredicate, classify};
@@ -368,6 +370,24 @@ impl RelationTable {
         )))
     }
 
+    /// Returns the vgroups that have the tables with these `names`, or all vgroups.
+    fn locate_tables(&self, names: Option<Vec<String>>) -> Vec<(VgroupId, Series)> {
+        let (catalog, database) = latest_catalog(self.plane.as_ref(), &self.catalog, &self.database);
+        match names {
+            None => database.vgroups.iter().map(|vgroup| (*vgroup, Series::All)).collect(),
+            Some(names) if names.len() == 1 => {
+                vec![(catalog.vgroup_of(&database, &names[0]).id, Series::Named(names.into()))]
+            }
+            Some(names) => {
+                let mut per_vgroup = std::collections::BTreeMap::<VgroupId, Vec<String>>::new();
+                for name in names {
+                    per_vgroup.entry(catalog.vgroup_of(&database, &name).id).or_default().push(name);
+                }
+                per_vgroup.into_iter().map(|(vgroup, names)| (vgroup, Series::Named(names.into()))).collect()
+            }
+        }
+    }
+
     /// Returns the vgroups to read, with the tables in each. The tables must be among `names`, if given, and their tags
     /// must satisfy the reader's condition and `predicates`.
     async fn resolve_vgroups(
@@ -376,17 +396,7 @@ impl RelationTable {
         names: Option<Vec<String>>,
         predicates: Vec<Expr>,
     ) -> Result<Vec<(VgroupId, Series)>> {
-        let (catalog, database) = latest_catalog(self.plane.as_ref(), &self.catalog, &self.database);
-        let mut targets: Vec<(VgroupId, Series)> = match names {
-            None => database.vgroups.iter().map(|vgroup| (*vgroup, Series::All)).collect(),
-            Some(names) => {
-                let mut per_vgroup = std::collections::BTreeMap::<VgroupId, Vec<String>>::new();
-                for name in names {
-                    per_vgroup.entry(catalog.vgroup_of(&database, &name).id).or_default().push(name);
-                }
-                per_vgroup.into_iter().map(|(vgroup, names)| (vgroup, Series::Named(names.into()))).collect()
-            }
-        };
+        let mut targets = self.locate_tables(names);
         let predicate =
             conjunction(predicates).map(|predicate| self.compile_tag_predicate(state, predicate)).transpose()?;
         if predicate.is_some() || self.has_condition() {

@@ -46,6 +46,16 @@ impl RelationTable {
     }
 
     pub(super) fn collect_restrictions(&self, filters: &[Expr], now_us: i64) -> ScanRestrictions {
+        self.combine_predicates(filters, filters.iter().map(|filter| self.classify(filter)), now_us)
+    }
+
+    /// Does the same for filters that are already classified as `predicates`.
+    pub(super) fn combine_predicates(
+        &self,
+        filters: &[Expr],
+        predicates: impl IntoIterator<Item = ScanPredicate>,
+        now_us: i64,
+    ) -> ScanRestrictions {
         let names = self.single_table.clone().map(|name| vec![name]);
         let (bounds, alternatives, conditions, tags) = Default::default();
         let keys = self.lookup_keys().iter().find_map(|key| key.extract_keys(filters));
@@ -58,8 +68,8 @@ impl RelationTable {
             tags,
             keys,
         };
-        for filter in filters {
-            match self.classify(filter) {
+        for (filter, predicate) in filters.iter().zip(predicates) {
+            match predicate {
                 ScanPredicate::ExactRange(range) | ScanPredicate::InexactRange(range) => {
                     chosen.range = chosen.range.intersect(range)
                 }
