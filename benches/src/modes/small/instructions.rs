@@ -39,6 +39,7 @@ impl InstructionCounter {
         control("--zero");
         work();
         control("--dump");
+        control("--instr=off");
 
         let files = std::fs::read_dir(&self.folder).expect("the folder exists").flatten();
         let mut dumps = files.filter(|file| file.file_name().to_string_lossy().starts_with("dump."));

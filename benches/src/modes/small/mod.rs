@@ -206,15 +206,19 @@ impl Workload {
         report.table(&[&title, "ours"].into_iter().chain(peers).collect::<Vec<_>>(), &rows);
     }
 
-    /// Returns the CPU microseconds of one execution on each server.
+    /// Returns the CPU microseconds of one execution on each server. A short run is subtracted from a long one, because
+    /// a connection costs PostgreSQL as much as a hundred statements.
     fn measure_medians(&self, contestants: &[Contestant], script: &str, arguments: &Arguments) -> Vec<f64> {
         let mut times = vec![[0.0; TURNS]; contestants.len()];
         for turn in 0..TURNS {
             for (Contestant { subject, pids }, times) in contestants.iter().zip(&mut times) {
                 let read_seconds = || pids.iter().copied().map(cpu::seconds).sum::<f64>();
-                let before = read_seconds();
-                let executions = self.run_pgbench(subject, script, arguments.executions, arguments);
-                times[turn] = (read_seconds() - before) * 1e6 / executions as f64;
+                let [short, long] = [1, 1 + arguments.executions * self.clients.isqrt()].map(|executions| {
+                    let before = read_seconds();
+                    let executions = self.run_pgbench(subject, script, executions, arguments);
+                    (read_seconds() - before, executions)
+                });
+                times[turn] = (long.0 - short.0).max(0.0) * 1e6 / (long.1 - short.1).max(1) as f64;
             }
         }
         times.iter_mut().for_each(|times| times.sort_by(f64::total_cmp));
