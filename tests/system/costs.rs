@@ -191,6 +191,23 @@ async fn check_memory(statements: &[(&'static str, i64)], growth_max: i64) {
 }
 
 #[tokio::test]
+async fn a_write_that_is_parsed_in_each_transaction_is_planned_once() {
+    const UPDATE: &str = "UPDATE p SET n = n + 1 WHERE id = $1 RETURNING n";
+    let mut workload = Workload::start(UPDATE, "").await;
+    let mut count_allocations = |parse: &[u8]| {
+        let [before] = sum_metrics(&workload.server, ["marigraph_allocations_total"]);
+        for _ in 0..EXECUTIONS {
+            workload.exchange(&raw::query("BEGIN"));
+            workload.exchange(&[parse, &raw::bind("", "", &["1"]), &raw::execute("", 0), &raw::sync()].concat());
+            workload.exchange(&raw::query("COMMIT"));
+        }
+        (sum_metrics(&workload.server, ["marigraph_allocations_total"])[0] - before) / EXECUTIONS
+    };
+    let least = (0..4).map(|_| count_allocations(&raw::parse("", UPDATE, &[]))).min().unwrap();
+    assert!(least < 2_000, "a transaction makes {least} allocations");
+}
+
+#[tokio::test]
 async fn repeated_queries_keep_no_memory() {
     check_memory(&QUERIES, 100).await;
 }

@@ -101,6 +101,13 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
+    /// Returns whether each setting has the same value in `other`, which belongs to the same session.
+    #[must_use]
+    pub fn has_same_values(&self, other: &Self) -> bool {
+        (&self.session, &self.local, &self.startup, self.read_only_reason)
+            == (&other.session, &other.local, &other.startup, other.read_only_reason)
+    }
+
     /// Returns whether the client has cleared the search path, as pg_dump and pg_dumpall do.
     pub(crate) fn has_empty_search_path(&self) -> bool {
         self.get("search_path").is_some_and(|path| path.trim_matches('"').is_empty())

@@ -42,8 +42,8 @@ impl StatementKey {
 #[derive(Clone)]
 pub(crate) struct Environment {
     catalog: Weak<Catalog>,
-    /// They include the role and the search path. Any SET replaces them.
-    settings: Weak<Settings>,
+    /// They include the role and the search path.
+    settings: Arc<Settings>,
     database: String,
     has_temporary_schema: bool,
 }
@@ -52,7 +52,7 @@ impl Environment {
     pub(crate) fn new(context: &StatementContext) -> Self {
         Self {
             catalog: Arc::downgrade(&context.plane().catalog()),
-            settings: Arc::downgrade(&context.settings()),
+            settings: context.settings(),
             database: context.database.clone(),
             has_temporary_schema: context.temporary.name.is_some(),
         }
@@ -62,7 +62,7 @@ impl Environment {
 impl PartialEq for Environment {
     fn eq(&self, other: &Self) -> bool {
         self.catalog.ptr_eq(&other.catalog)
-            && self.settings.ptr_eq(&other.settings)
+            && (Arc::ptr_eq(&self.settings, &other.settings) || self.settings.has_same_values(&other.settings))
             && (&self.database, self.has_temporary_schema) == (&other.database, other.has_temporary_schema)
     }
 }
