@@ -41,19 +41,23 @@ pub fn names_objects(field: &Field) -> bool {
     PgType::from_field(field).name.trim_start_matches('_').starts_with("reg")
 }
 
+/// Returns whether a value has the same text in every session.
+fn has_one_format(field: &FieldRef) -> bool {
+    match field.data_type() {
+        DataType::List(element) => has_one_format(element),
+        DataType::Struct(fields) => fields.iter().all(has_one_format),
+        DataType::Boolean | DataType::Null => true,
+        other => (other.is_string() || other.is_integer() || other.is_decimal()) && !names_objects(field),
+    }
+}
+
 /// Returns whether a call depends on more than its arguments, the time zone, the dialect and the formats of input.
 pub fn reads_session(function: &ScalarUDF, args: &[FieldRef], result: &FieldRef) -> bool {
     let name = function.name();
-    let has_one_format = |data_type: &DataType| {
-        data_type.is_string()
-            || data_type.is_integer()
-            || data_type.is_decimal()
-            || matches!(data_type, DataType::Boolean | DataType::Null)
-    };
     let may_print = name != "to_char" && (result.data_type().is_string() || result.data_type().is_nested());
     function.signature().volatility != Volatility::Immutable
         && (is_system_function(name)
             || FunctionClass::of_name(name) != FunctionClass::Immutable
-            || may_print && !args.iter().all(|arg| has_one_format(arg.data_type()))
+            || may_print && !args.iter().all(has_one_format)
             || args.iter().chain([result]).any(|field| names_objects(field)))
 }
