@@ -37,6 +37,7 @@ async fn plans_outlast_unrelated_changes() {
         ("SELECT site FROM k WHERE name = 'k#'", "#"),
         ("SELECT v FROM m JOIN k ON k.site = m.site WHERE name = 'k#' AND ts > now - 1h", "#"),
         ("SELECT name FROM k WHERE site = '#'", "k#"),
+        ("SELECT json_agg(json_build_object('at', site)) FROM k WHERE name = 'k#'", r#"[{"at" : #}]"#),
         ("EXECUTE recent (#)", "#"),
         ("SELECT max(v) FROM m WHERE site = # GROUP BY floor(extract(epoch FROM ts) / 60), time_bucket('1h', ts)", "#"),
     ] {
@@ -132,6 +133,21 @@ async fn writes_that_are_parsed_again_follow_the_changes_that_concern_them() {
             assert_eq!(summarize(&responses), expected, "{own_change}{other_change}: {sql}");
         }
     }
+}
+
+#[tokio::test]
+async fn each_transaction_has_a_number_of_its_own() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, "CREATE TABLE log (id BIGINT); PREPARE note AS INSERT INTO log VALUES (txid_current())");
+    let mut numbers = Vec::new();
+    for _ in 0..5 {
+        run_all(client, "BEGIN; EXECUTE note; INSERT INTO log SELECT pg_current_xact_id()");
+        numbers.push(answer(client, "SELECT txid_current()").parse::<i64>().unwrap());
+        assert_eq!(answer(client, "SELECT count(*) FROM log WHERE id = txid_current()"), "2");
+        run_all(client, "COMMIT");
+    }
+    assert!(numbers.is_sorted_by(|earlier, later| earlier < later), "{numbers:?}");
 }
 
 #[tokio::test]

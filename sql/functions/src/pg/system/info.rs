@@ -123,8 +123,7 @@ fn server_functions() -> Vec<RowFunction> {
         })
         .volatile(),
         RowFunction::new("pg_is_wal_replay_paused", "", PgType::BOOL, |_, _| Ok(false.into())),
-        RowFunction::new("txid_current", "", PgType::INT8, |call, _| Ok(catalog_index(call)?.into()))
-            .aliased_as(&["pg_current_xact_id"]),
+        RowFunction::new("txid_current", "", PgType::INT8, identify_transaction).aliased_as(&["pg_current_xact_id"]),
         RowFunction::new("pg_postmaster_start_time", "", PgType::TIMESTAMPTZ, |call, _| {
             Ok((call.context()?.started_ms.saturating_mul(1000)).into())
         })
@@ -148,6 +147,13 @@ fn server_functions() -> Vec<RowFunction> {
             Ok(if matches!(name.as_str(), "utf8" | "utf-8" | "unicode") { 6 } else { -1 }.into())
         }),
     ]
+}
+
+/// Transactions have no counter, so their number is made of their start time and the low bits of their session's id.
+fn identify_transaction(call: &Call<'_>, _: &[Cell]) -> Result<Cell> {
+    const SESSIONS: i64 = 1024;
+    let session = call.context()?;
+    Ok(Cell::Int(session.now_us * SESSIONS + i64::from(session.backend) % SESSIONS))
 }
 
 fn catalog_index(call: &Call<'_>) -> Result<i64> {
