@@ -15,7 +15,7 @@ FASTER, SLOWER, INK, GRID = "#0b7285", "#d9480f", "#212529", "#ced4da"
 def list_bars() -> list[tuple[str, str, float]]:
     """Returns the workload, the peer and the ratio of each bar."""
     suite, panels, tpch = Output("suite"), Output("dashboards").table("query"), Output("tpch").table("query")
-    loads, lines, changes = suite.table("load"), suite.table("line protocol").column("rows/CPU s"), Output("small").table("statements per CPU")
+    loads, lines, changes = suite.table("load"), suite.table("line protocol").column("rows/CPU s"), Output("small").table("prepared")
     duckdb, insert, counters = choose_duckdb(panels, ", ms"), "INSERT of many rows", Output("live").table("1000 series")
     bars = [
         ("Multi-row INSERT with fsync", "PostgreSQL", loads.figure(insert, "ours /s") / loads.figure(insert, "PostgreSQL 15 /s")),
@@ -26,7 +26,7 @@ def list_bars() -> list[tuple[str, str, float]]:
         ("Dashboards on hypertables", "DuckDB", mean_ratio(panels, "hypertables, ms", duckdb)),
         ("TPC-H", "DuckDB", mean_ratio(tpch, "ours, ms", "DuckDB, ms")),
         ("rate() over long series", "VictoriaMetrics", counters.figure("rate, ms", "VictoriaMetrics") / counters.figure("rate, ms", "ours")),
-        ("UPDATE of one row", "PostgreSQL", changes.figure("UPDATE", "ours") / changes.figure("UPDATE", "PostgreSQL 15")),
+        ("UPDATE of one row", "PostgreSQL", changes.figure("UPDATE", "PostgreSQL 15") / changes.figure("UPDATE", "ours")),
     ]
     return sorted(bars, key=lambda bar: -bar[2])
 

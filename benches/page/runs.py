@@ -17,7 +17,7 @@ COMMANDS = {
     "selective": "bench selective --rows 5000000 --instances 3",
     "year": "bench year --days 35 --embedded --instances 5",
     "live": "bench live --hosts 20000 --rows 30000000",
-    "small": "bench small --rows 1000000 --seconds 1",
+    "small": "bench small --rows 1000000 --executions 1000",
     "tpch": "bench tpch --embedded --instances 3 --scale 0.2",
     "scan": "bench scan --form binary --embedded --no-peer --hours 1 --seconds 1",
     "cardinality": "bench cardinality --form binary --no-peer",

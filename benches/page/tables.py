@@ -184,20 +184,28 @@ def tabulate_recovery() -> str:
 
 
 def tabulate_statements() -> str:
+    prepared = Output("small").table("prepared")
+    rows = [compare_times(name, time, prepared.figure(name, "PostgreSQL 15")) for name, time in prepared.column("ours").items()]
+    return format_table(["prepared statement", "Marigraph, µs", "PostgreSQL, µs", "ratio"], rows)
+
+
+def tabulate_statement_workloads() -> str:
+    workloads = {
+        "prepared": "The statements above",
+        "synced": "Their writes, with fsync",
+        "text": "As text with literals",
+        "parsed each time": "With a Parse for each execution",
+        "after scattered updates": "After 100,000 scattered updates",
+        "three replicas": "With `REPLICA 3` and fsync, beside a primary with two standbys",
+        "ORM": "Statements of an ORM, with joins, constraints and transactions",
+        "pages": "Pages of up to 150 rows, with 1 ms added to both times",
+        "pipelines": "Writes in batches of 200",
+        "connections": "A new connection",
+    }
     small = Output("small")
-    single, batched, changes = (small.table(title) for title in ("statements per second", "batched", "statements per CPU"))
-    statements = [
-        (single, "SELECT 1, simple", "`SELECT 1`"),
-        (single, "newest row by tag, prepared", "newest row of a device"),
-        (single, "lookup by primary key, prepared", "lookup by primary key"),
-        (single, "INSERT, no sync, prepared", "INSERT"),
-        (single, "INSERT, each synced, prepared", "INSERT with fsync"),
-        (batched, "tags", "INSERT with tags, batched¹"),
-        (batched, "a SERIAL key and RETURNING", "INSERT with a SERIAL key, batched¹"),
-        *((changes, change, f"{change} by key¹") for change in ("UPDATE", "upsert", "DELETE")),
-    ]
-    rows = [compare_rates(name, table.figure(row, "ours"), table.figure(row, "PostgreSQL 15")) for table, row, name in statements]
-    return format_table(["statements per second", "Marigraph", "PostgreSQL", "ratio"], rows)
+    rows = [[name, show(small.table(f"{title}, CPU").figure("geometric mean", "peer / ours"))] for title, name in workloads.items()]
+    commit = small.find(r"commit (\w+)")
+    return format_table(["workload", "ratio to PostgreSQL, geometric mean"], rows) + f"\n\nThese two tables are of commit {commit}."
 
 
 def tabulate_slow_queries() -> str:
@@ -249,6 +257,7 @@ PARTS: dict[str, Callable[[], str]] = {
     "healing": tabulate_healing,
     "recovery": tabulate_recovery,
     "statements": tabulate_statements,
+    "statement-workloads": tabulate_statement_workloads,
     "slow-queries": tabulate_slow_queries,
     "headlines": tabulate_headlines,
 }
