@@ -23,6 +23,7 @@ pub(super) fn build_config(settings: &Settings, group: VgroupId, replica: u64) -
         purge_batch_size: 1,
         max_payload_entries: 64,
         enable_elect: !is_witness(replica),
+        enable_local_lease_read: Some(true),
         enable_pre_vote: Some(true),
         // A restarted leader must not campaign at once: it may have lost entries, and another may lead by now.
         enable_leader_restore: Some(false),

@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{BoxFuture, Either, select};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
 use model::VgroupId;
 use model::catalog::is_witness;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory};
+use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
@@ -32,6 +34,9 @@ use crate::peers::{Heartbeat, Network, RaftCall, Request, Response};
 
 /// A heartbeat with a shorter timeout than this is sent immediately instead of being batched.
 const BATCHING_TTL_MIN: Duration = Duration::from_millis(100);
+
+/// The longest time for which an append that only announces a commit waits for one with entries.
+const COMMIT_DELAY: Duration = Duration::from_millis(5);
 
 pub(super) const DEPOSED: &str = "this replica is no longer the leader";
 
@@ -184,6 +189,24 @@ impl ReplicaConnection {
     }
 }
 
+/// Leaves out each append without entries that another follows at once. openraft announces every commit in an
+/// append of its own, which would double the messages of a client that writes one row at a time.
+fn merge_commits<S>(appends: S) -> BoxStream<'static, AppendEntriesRequest<Types>>
+where
+    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+{
+    Box::pin(stream::unfold(appends.fuse(), |mut appends| async move {
+        let mut append = appends.next().await?;
+        let deadline = Instant::now() + COMMIT_DELAY;
+        while append.entries.is_empty()
+            && let Ok(Some(next)) = tokio::time::timeout_at(deadline, appends.next()).await
+        {
+            append = next;
+        }
+        Some((append, appends))
+    }))
+}
+
 /// Returns whether an encoded [`RaftCall::Append`] contains entries, rather than being a heartbeat.
 #[cfg(test)]
 pub(crate) fn append_has_entries(append: &[u8]) -> bool {
@@ -249,6 +272,21 @@ impl RaftNetworkV2<Types> for ReplicaConnection {
 
         let response: AppendResponse = self.decode_response(answer)?;
         Ok(response.into_result(&rpc).map_err(|error| Unreachable::new(&error))?)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        // Statements wait for the followers of the catalog, but not for those of a vgroup.
+        match self.shared.group == VgroupId::MNODE || self.heartbeats_only {
+            true => stream_append_sequential(self, input, option),
+            false => stream_append_sequential(self, merge_commits(input), option),
+        }
     }
 
     async fn vote(

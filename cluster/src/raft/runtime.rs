@@ -55,7 +55,7 @@ impl SharedTask {
     }
 
     /// Adds a member, which must not panic. It is dropped if the runtime is shutting down.
-    pub(super) fn add(&self, member: impl Future<Output = ()> + Send + 'static) {
+    fn add(&self, member: impl Future<Output = ()> + Send + 'static) {
         drop(self.0.unbounded_send(member.boxed()));
     }
 

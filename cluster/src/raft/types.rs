@@ -6,8 +6,11 @@ use bytes::Bytes;
 use model::DnodeId;
 use model::catalog::CatalogOutcome;
 use model::command::ApplyOutcome;
+use openraft::OptionalSend;
+use openraft::raft::responder::Responder;
 use serde::{Deserialize, Serialize};
 use storage::wal::Position;
+use tokio::sync::oneshot;
 
 use super::messages::Encoded;
 use crate::peers::RemoteError;
@@ -20,6 +23,7 @@ openraft::declare_raft_types!(
         R = ApplyResult,
         NodeId = u64,
         Node = Member,
+        Responder<T> = GuardingResponder<T>,
         AsyncRuntime = super::runtime::SharingRuntime,
 );
 
@@ -33,6 +37,27 @@ pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Type
 
 /// An id that no replica has.
 pub(super) const NO_REPLICA: u64 = 0;
+
+/// Delivers the result of a proposal, and keeps a guard until the entry has been applied or abandoned.
+pub(crate) struct GuardingResponder<T> {
+    guard: Box<dyn Send>,
+    sender: oneshot::Sender<T>,
+}
+
+impl<T> GuardingResponder<T> {
+    pub(super) fn new(guard: impl Send + 'static) -> (Self, oneshot::Receiver<T>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { guard: Box::new(guard), sender }, receiver)
+    }
+}
+
+impl<T: OptionalSend + 'static> Responder<Types, T> for GuardingResponder<T> {
+    fn on_complete(self, result: T) {
+        drop(self.guard);
+        // The proposer may have stopped waiting.
+        self.sender.send(result).ok();
+    }
+}
 
 /// The location of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -75,7 +75,6 @@ pub(crate) struct Group {
     pub(crate) replica: u64,
     pub(crate) store: LogStore,
     pub(super) raft: Raft<Types, MachineAdapter>,
-    task: SharedTask,
     /// The time after a replica's last response for which this leader counts it as reachable.
     pub(super) lease: Duration,
     /// The time after a quorum's last response for which this leader serves reads without asking again.
@@ -182,9 +181,8 @@ impl Group {
             log,
             waking: waking.clone(),
         };
-        let task = SharedTask::start();
         let start = Box::pin(Raft::new(replica, config, connections, store.clone(), MachineAdapter(machine)));
-        let raft = task.adopt_spawns(start).await.map_err(io::Error::other)?;
+        let raft = SharedTask::start().adopt_spawns(start).await.map_err(io::Error::other)?;
 
         // The gate reads the leader's progress from openraft, which could only be created after the gate.
         let quiescence = Arc::new(Quiescence::new(raft.clone(), settings, lease, waking));
@@ -201,7 +199,6 @@ impl Group {
             replica,
             store,
             raft,
-            task,
             lease,
             read_period: announced_lease(settings) * LEASE_PERCENT / 100,
             read_lease: ReadLease::new(settings),
@@ -352,8 +349,10 @@ impl Group {
             false => period,
         };
         let option = LinearizerOption::new(Some(period), true).with_wait_timeout(self.lease);
-        match self.raft.ensure_linearizable(option).await {
-            Ok(read) => Ok(read.index()),
+        // While the lease lasts, this needs no message to openraft's task.
+        let confirm = async { Ok(self.raft.get_local_read_linearizer(option).await?.await_ready(&self.raft).await?) };
+        match confirm.await {
+            Ok(read) => Ok(read.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader(forward.leader_node))
             }

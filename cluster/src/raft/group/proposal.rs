@@ -5,18 +5,17 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
-use openraft::impls::ProgressResponder;
 use openraft::impls::leader_id_adv::LeaderId;
 use tokio::time::Instant;
 
 use super::{Group, PendingProposal, ProposeError};
-use crate::raft::types::{ApplyResult, Command};
+use crate::raft::types::{ApplyResult, Command, GuardingResponder};
 
 impl Group {
     /// Proposes a log entry. The proposals of one caller keep their order. An error means that nothing was proposed.
     pub(crate) async fn propose(&self, command: Bytes) -> Result<PendingProposal, ProposeError> {
         self.wake_for_write().await?;
-        let (responder, answer) = ProgressResponder::complete_only();
+        let (responder, answer) = GuardingResponder::new(());
         match self.raft.client_write_ff(Command(command), Some(responder)).await {
             Ok(()) => Ok(PendingProposal(answer)),
             Err(fatal) => Err(ProposeError::Stopped(fatal.to_string())),
@@ -32,22 +31,11 @@ impl Group {
         guard: impl Send + 'static,
     ) -> Result<PendingProposal, ProposeError> {
         self.wake_for_write().await?;
-        let (responder, answer) = ProgressResponder::complete_only();
-        let (sender, forwarded) = tokio::sync::oneshot::channel();
+        let (responder, answer) = GuardingResponder::new(guard);
         let leader = LeaderId { term, node_id: self.replica };
         let request = self.raft.write(Command(command)).responder(responder).with_leader(leader);
-
-        // The group's task holds the guard and forwards the result, because the caller may stop waiting.
-        let answer = PendingProposal(answer);
-        self.task.add(supervisor::run_critical("proposal", async move {
-            let answer = answer.0.await;
-            drop(guard);
-            if let Ok(answer) = answer {
-                sender.send(answer).ok();
-            }
-        }));
         request.await.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
-        Ok(PendingProposal(forwarded))
+        Ok(PendingProposal(answer))
     }
 
     /// Waits for the result of a proposal, and returns its log index and the state machine's answer.
