@@ -16,6 +16,7 @@ use crate::vnode::read::overlay::OverlayData;
 use crate::vnode::read::scan::ScanInput;
 use crate::vnode::read::segment::{ScanColumn, ScanSpec, SeriesFilter};
 use crate::vnode::read::steps::ScanSteps;
+use crate::vnode::read::versions::RowVersions;
 use crate::vnode::read::view::View;
 use crate::vnode::runs::index::RunIndex;
 use crate::vnode::{BATCH_ROWS_MAX, Vnode};
@@ -93,8 +94,11 @@ impl Vnode {
             keys.iter().enumerate().filter_map(|(row, key)| Some((sid_of(row)?, *key))).collect();
         rows.sort_unstable();
         rows.dedup();
-        let found = self.view(suid).find_rows(&rows)?;
-        let counted = found.iter().filter(|found| **found).count() as u64;
+        let view = self.view(suid);
+        let counted = match self.assigns_row_ids(suid) {
+            true => RowVersions::find_without_cells(&view, &rows)?.list_rows().count(),
+            false => view.find_rows(&rows)?.into_iter().filter(|found| *found).count(),
+        } as u64;
         let (sids, keys) = rows.into_iter().map(|(sid, key)| (Sid(sid), key)).unzip();
         Ok(ResolvedKeys { sids, keys, counted })
     }

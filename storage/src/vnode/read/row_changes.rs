@@ -3,13 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use model::Suid;
 use model::shard::{routing_hash, shard_of_row};
-use model::{Suid, TimeRange};
 
 use crate::halt::Halt;
 use crate::vnode::Vnode;
 use crate::vnode::read::overlap::RowPlace;
-use crate::vnode::read::segment::ScanSpec;
 use crate::vnode::read::versions::RowVersions;
 use crate::vnode::state::State;
 
@@ -40,8 +39,7 @@ impl Vnode {
         sorted.sort_unstable();
         sorted.dedup();
         let view = self.view(suid);
-        let spec = ScanSpec { tombstones: view.tombstones.clone(), ..ScanSpec::for_keys(TimeRange::ALL) };
-        let versions = RowVersions::find(&view, &[], &sorted, spec)?;
+        let versions = RowVersions::find_without_cells(&view, &sorted)?;
         Ok(places.into_iter().map(|place| versions.find_newest(place)).collect())
     }
 

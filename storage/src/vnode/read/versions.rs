@@ -73,6 +73,12 @@ impl<'a> RowVersions<'a> {
         Ok(found)
     }
 
+    /// Searches a view for `places`, which must be sorted and distinct, without reading any column.
+    pub(super) fn find_without_cells(view: &'a View, places: &[RowPlace]) -> Result<Self, Halt> {
+        let spec = ScanSpec { tombstones: view.tombstones.clone(), ..ScanSpec::for_keys(TimeRange::ALL) };
+        Self::find(view, &[], places, spec)
+    }
+
     fn search_run(
         &mut self,
         view: &View,
