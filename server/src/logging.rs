@@ -51,12 +51,13 @@ impl<'w> FormatFields<'w> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        text.chars().try_for_each(|character| match character {
-            _ if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') => {
-                write!(writer, "{}", character.escape_default())
-            }
-            _ => writer.write_char(character),
-        })
+        let needs_escape = |character: char| character.is_control() || matches!(character, '\u{2028}' | '\u{2029}');
+        let mut written = 0;
+        for (at, special) in text.match_indices(needs_escape) {
+            write!(writer, "{}{}", &text[written..at], special.escape_default())?;
+            written = at + special.len();
+        }
+        writer.write_str(&text[written..])
     }
 }
 

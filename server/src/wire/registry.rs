@@ -105,10 +105,10 @@ impl Activity {
     /// Records the start of a statement. Its text is truncated, and never includes a password.
     pub(crate) fn set_active(&self, query: &str) {
         let end = (0..=query.len().min(TRACKED_QUERY_BYTES_MAX)).rev().find(|at| query.is_char_boundary(*at));
-        let query = truncate_at_password(&query[..end.unwrap_or(0)]);
+        let query = &query[..end.unwrap_or(0)];
         let mut shown = self.0.lock();
         if shown.query != query {
-            query.clone_into(&mut shown.query);
+            truncate_at_password(query).clone_into(&mut shown.query);
         }
         shown.query_ms = now_ms();
         shown.statement += 1;

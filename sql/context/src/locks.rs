@@ -70,6 +70,8 @@ struct TransactionLocks {
     holder: Option<Arc<dyn LockHolder>>,
     /// The numbers of the table locks.
     tables: BTreeMap<(Suid, LockMode), u64>,
+    /// The last table that was locked, with the clock that came with its lock, until a read has used that.
+    unused_clock: Option<(Suid, u64)>,
     /// Whether the transaction has taken any lock other than an intent lock.
     excludes_writers: bool,
     is_serializable: bool,
@@ -109,8 +111,7 @@ impl SessionLocks {
 
     /// Returns the policy of a request that waits for at most `lock_timeout`, or not at all.
     pub fn policy(&self, waits: bool) -> WaitPolicy {
-        let millis = self.settings.snapshot().get("lock_timeout").and_then(|millis| millis.parse().ok());
-        let limit = millis.filter(|millis| *millis > 0).map(Duration::from_millis);
+        let limit = self.settings.snapshot().lock_timeout();
         let waits = waits && !self.is_waiting_forbidden.load(Ordering::Relaxed);
         if waits { WaitPolicy::Wait(limit) } else { WaitPolicy::NoWait }
     }
@@ -122,7 +123,9 @@ impl SessionLocks {
             return Ok(false);
         }
         let grant = self.acquire(table, Lock::single(LockTarget::Table(suid), mode, 0), self.policy(waits)).await?;
-        self.transaction.lock().tables.insert((suid, mode), grant.number);
+        let mut transaction = self.transaction.lock();
+        transaction.tables.insert((suid, mode), grant.number);
+        transaction.unused_clock = grant.clocks.first().map(|clock| (suid, *clock));
         Ok(true)
     }
 
@@ -258,7 +261,12 @@ impl SessionLocks {
     pub async fn read_clocks(&self, table: &PlainTable) -> Result<Vec<u64>> {
         let holder = self.holder(LockScope::Transaction)?;
         if !table.relation.is_sharded() {
-            return Ok(vec![holder.read_clock(table.address()).await?]);
+            // The clock of the table's lock saves a request. If it is old, the rows are at worst read twice.
+            let known = self.transaction.lock().unused_clock.take().filter(|(suid, _)| *suid == table.relation.suid);
+            return Ok(vec![match known {
+                Some((_, clock)) => clock,
+                None => holder.read_clock(table.address()).await?,
+            }]);
         }
         loop {
             let vgroups = table.locate_shards(&*self.plane);

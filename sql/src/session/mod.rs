@@ -93,7 +93,12 @@ impl Session {
         if Arc::ptr_eq(&now, &self.reported_settings) {
             return Vec::new();
         }
-        let before = std::mem::replace(&mut self.reported_settings, now.clone()).reported();
+        // Each transaction copies the settings, to record its progress in them.
+        let before = std::mem::replace(&mut self.reported_settings, now.clone());
+        if before.has_same_values(&now) {
+            return Vec::new();
+        }
+        let before = before.reported();
         now.reported().into_iter().filter(|setting| !before.contains(setting)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Parsed copies of the settings that every statement needs. They are recomputed whenever a setting changes.
+//! Parsed copies of the settings that every statement needs. They are computed again after a setting changes.
 
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use syntax::pgvalue::{IntervalStyle, TimeZone, ValueSettings, parse_date_style};
 use syntax::statement::ParserOptions;
 
 /// The parsed values of frequently used settings. Each is documented at its accessor on [`Settings`].
-#[derive(Clone, Default)]
 pub(super) struct DerivedSettings {
     pub(super) values: ValueSettings,
     pub(super) parser_options: ParserOptions,
@@ -18,9 +17,14 @@ pub(super) struct DerivedSettings {
     pub(super) double_division: bool,
     pub(super) tdengine_functions: bool,
     pub(super) tdengine_results: bool,
+    pub(super) is_tdengine_dialect: bool,
+    pub(super) is_read_only: bool,
+    pub(super) isolation: String,
+    pub(super) login: String,
     pub(super) caches_plans: bool,
     pub(super) distributed_rows_min: usize,
     pub(super) statement_timeout: Option<Duration>,
+    pub(super) lock_timeout: Option<Duration>,
     pub(super) max_staleness: Option<Duration>,
     pub(super) idle_timeout: Option<Duration>,
     pub(super) transaction_timeout: Option<Duration>,
@@ -30,8 +34,9 @@ pub(super) struct DerivedSettings {
 impl DerivedSettings {
     /// Computes the derived values from the settings' texts.
     pub(super) fn from_settings(settings: &Settings) -> Self {
-        let is = |name, value| settings.value(name) == value;
-        let duration = |name| settings.value(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
+        let read = |name| settings.find_stored(name).unwrap_or_default();
+        let is = |name, value| read(name) == value;
+        let duration = |name| read(name).parse().ok().filter(|millis| *millis > 0).map(Duration::from_millis);
 
         // Turning `optimizer` or `distributed` off overrides the switches that depend on it.
         let optimizer = is("optimizer", "on");
@@ -63,10 +68,15 @@ impl DerivedSettings {
             double_division: is("division", "double"),
             tdengine_functions: is("functions", "tdengine"),
             tdengine_results: is("results", "tdengine"),
+            is_tdengine_dialect: !is("dialect", "postgresql"),
+            is_read_only: is("transaction_read_only", "on"),
+            isolation: read("transaction_isolation").to_owned(),
+            login: read("session_authorization").to_owned(),
             // A cached plan may apply a condition on tags, which is an error without `row_security`.
             caches_plans: optimizer && is("plan_cache", "on") && is("row_security", "on"),
-            distributed_rows_min: settings.value("distributed_rows_min").parse().unwrap_or(usize::MAX),
+            distributed_rows_min: read("distributed_rows_min").parse().unwrap_or(usize::MAX),
             statement_timeout: duration("statement_timeout"),
+            lock_timeout: duration("lock_timeout"),
             max_staleness: duration("max_staleness"),
             transaction_timeout: duration("transaction_timeout"),
             idle_timeout: duration("idle_session_timeout"),

@@ -12,7 +12,7 @@ mod role;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use model::{Result, error, fail, removed_settings};
@@ -35,7 +35,7 @@ const CHARACTERISTICS: [(&str, &str); 3] = [
 ];
 
 /// The setting values of one session.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Settings {
     /// Values assigned by SET. They last until the session ends.
     session: BTreeMap<String, String>,
@@ -46,7 +46,7 @@ pub struct Settings {
     /// Whether the startup value of `DateStyle` includes an order of day, month and year, as in `ISO, DMY`. Most
     /// clients send only `ISO`.
     has_date_order: bool,
-    derived: DerivedSettings,
+    derived: OnceLock<Arc<DerivedSettings>>,
     progress: TransactionProgress,
     read_only_reason: Option<ReadOnlyReason>,
     /// The cluster whose catalog has the roles. `None` outside a session.
@@ -74,26 +74,6 @@ struct TransactionProgress {
     has_savepoint: bool,
 }
 
-impl Default for Settings {
-    fn default() -> Self {
-        static FRESH: LazyLock<Settings> = LazyLock::new(|| {
-            let mut fresh = Settings {
-                session: BTreeMap::new(),
-                local: BTreeMap::new(),
-                startup: BTreeMap::new(),
-                has_date_order: false,
-                derived: DerivedSettings::default(),
-                progress: TransactionProgress::default(),
-                read_only_reason: None,
-                plane: None,
-            };
-            fresh.refresh_derived();
-            fresh
-        });
-        FRESH.clone()
-    }
-}
-
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries([&self.local, &self.session, &self.startup]).finish()
@@ -101,11 +81,13 @@ impl fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// Returns whether each setting has the same value in `other`, which belongs to the same session.
+    /// Returns whether each built-in setting has the same value in `other`, which belongs to the same session.
     #[must_use]
     pub fn has_same_values(&self, other: &Self) -> bool {
-        (&self.session, &self.local, &self.startup, self.read_only_reason)
-            == (&other.session, &other.local, &other.startup, other.read_only_reason)
+        let is_built_in = |(name, _): &(&String, &String)| !is_custom(name);
+        let layers = [(&self.session, &other.session), (&self.local, &other.local), (&self.startup, &other.startup)];
+        self.read_only_reason == other.read_only_reason
+            && layers.iter().all(|(own, others)| own.iter().filter(is_built_in).eq(others.iter().filter(is_built_in)))
     }
 
     /// Returns whether the client has cleared the search path, as pg_dump and pg_dumpall do.
@@ -135,13 +117,18 @@ impl Settings {
         if let ("is_superuser", Some(plane)) = (&*key, &self.plane) {
             return Some(if plane.catalog().principal(self.current_user()).is_superuser() { "on" } else { "off" });
         }
+        self.find_stored(&key)
+    }
+
+    /// Returns the value that has been set for a lowercase name, or else its default.
+    fn find_stored(&self, key: &str) -> Option<&str> {
         let layers = [&self.local, &self.session, &self.startup];
-        if let Some(value) = layers.into_iter().find_map(|layer| dialect::effective_value(layer, &key)) {
+        if let Some(value) = layers.into_iter().find_map(|layer| dialect::effective_value(layer, key)) {
             return Some(value);
         }
-        match CHARACTERISTICS.iter().find(|(characteristic, _)| *characteristic == &*key) {
-            Some((_, default)) => self.get(default),
-            None => find(&key).map(|setting| setting.default).or_else(|| removed_settings::find_value(&key)),
+        match CHARACTERISTICS.iter().find(|(characteristic, _)| *characteristic == key) {
+            Some((_, default)) => self.find_stored(default),
+            None => find(key).map(|setting| setting.default).or_else(|| removed_settings::find_value(key)),
         }
     }
 
@@ -168,7 +155,7 @@ impl Settings {
             )
         });
         let mut settings: Vec<_> = known.collect();
-        let custom = self.session.keys().chain(self.local.keys()).filter(|name| name.contains('.'));
+        let custom = self.session.keys().chain(self.local.keys()).filter(|name| is_custom(name));
         settings.extend(custom.map(|name| (name.clone(), self.value(name).to_owned(), String::new())));
         settings.sort_by_key(|(name, ..)| name.to_ascii_lowercase());
         settings.dedup_by(|next, previous| next.0 == previous.0);
@@ -178,67 +165,78 @@ impl Settings {
     /// Returns the parsed `search_path`, without the temporary schema.
     #[must_use]
     pub fn search_path(&self) -> &model::schema::namespace::SearchPath {
-        &self.derived.search_path
+        &self.derived().search_path
     }
 
     /// Returns the session's time zone.
     #[must_use]
     pub fn zone(&self) -> TimeZone {
-        self.derived.values.time_zone
+        self.derived().values.time_zone
     }
 
     /// Returns the options for parsing the session's statements.
     #[must_use]
     pub fn parser_options(&self) -> ParserOptions {
-        self.derived.parser_options
+        self.derived().parser_options
     }
 
     /// Returns whether integer division yields a double, as in TDengine.
     #[must_use]
     pub fn double_division(&self) -> bool {
-        self.derived.double_division
+        self.derived().double_division
     }
 
     /// Returns whether functions that exist in both PostgreSQL and TDengine have TDengine's meaning.
     #[must_use]
     pub fn tdengine_functions(&self) -> bool {
-        self.derived.tdengine_functions
+        self.derived().tdengine_functions
     }
 
     /// Returns whether queries that are valid in both PostgreSQL and TDengine return TDengine's results.
     #[must_use]
     pub fn tdengine_results(&self) -> bool {
-        self.derived.tdengine_results
+        self.derived().tdengine_results
     }
 
     /// Returns whether plans are cached and reused across statements.
     #[must_use]
     pub fn caches_plans(&self) -> bool {
-        self.derived.caches_plans
+        self.derived().caches_plans
     }
 
     /// Returns the estimated number of scanned rows from which a query runs in stages.
     #[must_use]
     pub fn distributed_rows_min(&self) -> usize {
-        self.derived.distributed_rows_min
+        self.derived().distributed_rows_min
     }
 
     /// Returns whether the session has one of TDengine's dialects.
     #[must_use]
     pub fn is_tdengine_dialect(&self) -> bool {
-        self.value("dialect") != "postgresql"
+        self.derived().is_tdengine_dialect
     }
 
     /// Returns the settings that control which parts of a query are pushed down to vgroups.
     #[must_use]
     pub fn pushdown(&self) -> Pushdown {
-        self.derived.pushdown
+        self.derived().pushdown
     }
 
     /// Returns whether the transaction is read-only.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.value("transaction_read_only") == "on"
+        self.derived().is_read_only || self.read_only_reason.is_some()
+    }
+
+    /// Returns the isolation level of the transaction.
+    #[must_use]
+    pub fn isolation(&self) -> &str {
+        &self.derived().isolation
+    }
+
+    /// Returns the longest wait for a lock, or `None` if there is no limit.
+    pub(crate) fn lock_timeout(&self) -> Option<Duration> {
+        self.derived().lock_timeout
     }
 
     /// Returns the statement timeout, or `None` if it is disabled.
@@ -246,35 +244,33 @@ impl Settings {
     pub fn statement_timeout(&self) -> Option<Duration> {
         // The limit of the user who has logged in overrides a longer setting.
         let limit = |plane: &Arc<dyn model::DataPlane>| {
-            plane
-                .catalog()
-                .user_limit(self.get("session_authorization")?, model::catalog::attributes::Attribute::MaxStatementMs)
+            plane.catalog().user_limit(&self.derived().login, model::catalog::attributes::Attribute::MaxStatementMs)
         };
         self.plane
             .as_ref()
             .and_then(limit)
             .map(Duration::from_millis)
             .into_iter()
-            .chain(self.derived.statement_timeout)
+            .chain(self.derived().statement_timeout)
             .min()
     }
 
     /// Returns the longest duration of a transaction, or `None` if there is no limit.
     #[must_use]
     pub fn transaction_timeout(&self) -> Option<Duration> {
-        self.derived.transaction_timeout
+        self.derived().transaction_timeout
     }
 
     /// Returns how stale the data that a query reads may be, or `None` if it must see all acknowledged writes.
     #[must_use]
     pub fn max_staleness(&self) -> Option<Duration> {
-        self.derived.max_staleness
+        self.derived().max_staleness
     }
 
     /// Returns the timeout for an idle client, inside or outside a transaction block, or `None` if it is disabled.
     #[must_use]
     pub fn idle_timeout(&self, in_block: bool) -> Option<Duration> {
-        if in_block { self.derived.idle_in_block_timeout } else { self.derived.idle_timeout }
+        if in_block { self.derived().idle_in_block_timeout } else { self.derived().idle_timeout }
     }
 
     /// Returns whether `client_min_messages` allows messages of this severity to be sent.
@@ -289,7 +285,7 @@ impl Settings {
     /// Returns the settings for formatting and parsing values.
     #[must_use]
     pub fn values(&self) -> ValueSettings {
-        self.derived.values.clone()
+        self.derived().values.clone()
     }
 
     /// Returns the order of day, month and year for reading dates, if the session has set `DateStyle` or started with
@@ -297,7 +293,7 @@ impl Settings {
     #[must_use]
     pub fn date_order(&self) -> Option<DateOrder> {
         let set = [&self.local, &self.session].iter().any(|layer| layer.contains_key("datestyle"));
-        (set || self.has_date_order).then_some(self.derived.values.date_order)
+        (set || self.has_date_order).then_some(self.derived().values.date_order)
     }
 
     /// Sets `name` for the session, or only for the transaction if `local` is true.
@@ -329,6 +325,9 @@ impl Settings {
             let now = self.value(characteristic).to_owned();
             self.local.entry((*characteristic).to_owned()).or_insert(now);
         }
+        if !is_custom(&key) {
+            self.forget_derived();
+        }
         dialect::remove_setting(&mut self.local, &key);
         if local || CHARACTERISTICS.iter().any(|(characteristic, _)| *characteristic == key) {
             self.local.insert(key, value);
@@ -336,7 +335,6 @@ impl Settings {
             dialect::remove_setting(&mut self.session, &key);
             self.session.insert(key, value);
         }
-        self.refresh_derived();
         Ok(())
     }
 
@@ -374,7 +372,7 @@ impl Settings {
             self.startup.insert(key, value);
         }
         self.end_transaction();
-        self.refresh_derived();
+        self.forget_derived();
         Ok(())
     }
 
@@ -414,7 +412,7 @@ impl Settings {
     pub fn set_internal(&mut self, name: &str, value: &str) {
         self.startup.insert(name.to_owned(), value.to_owned());
         if name == "session_authorization" {
-            self.refresh_derived();
+            self.forget_derived();
         }
     }
 
@@ -440,7 +438,7 @@ impl Settings {
                 self.session.insert(key, String::new());
             }
         }
-        self.refresh_derived();
+        self.forget_derived();
         Ok(())
     }
 
@@ -450,13 +448,13 @@ impl Settings {
         let role = self.session.remove_entry("role");
         self.session.retain(|name, value| {
             value.clear();
-            name.contains('.')
+            is_custom(name)
         });
         self.session.extend(role);
         self.local.retain(|name, _| {
             name == "role" || CHARACTERISTICS.iter().any(|(characteristic, _)| characteristic == name)
         });
-        self.refresh_derived();
+        self.forget_derived();
     }
 
     /// Returns the names and values of the settings that are reported to clients.
@@ -496,24 +494,33 @@ impl Settings {
         }
     }
 
-    /// Recomputes the cached values that are derived from the settings.
-    fn refresh_derived(&mut self) {
-        self.derived = DerivedSettings::from_settings(self);
+    /// Returns the parsed values. They are computed at their first use, so that many changes cost no more than one.
+    fn derived(&self) -> &DerivedSettings {
+        self.derived.get_or_init(|| Arc::new(DerivedSettings::from_settings(self)))
+    }
+
+    fn forget_derived(&mut self) {
+        self.derived.take();
     }
 
     /// Discards the values that last for one transaction, such as those of SET LOCAL. It is safe to call outside a
     /// transaction.
     fn end_transaction(&mut self) {
         self.progress = TransactionProgress::default();
-        if !std::mem::take(&mut self.local).is_empty() {
-            self.refresh_derived();
+        if !std::mem::take(&mut self.local).keys().all(|name| is_custom(name)) {
+            self.forget_derived();
         }
     }
 }
 
+/// Returns whether a name is one that users define. The server derives nothing from such a setting.
+fn is_custom(name: &str) -> bool {
+    name.contains('.')
+}
+
 /// Checks that a custom name consists of two or more identifiers separated by dots.
 fn check_custom_name(name: &str) -> Result<()> {
-    if !name.contains('.') {
+    if !is_custom(name) {
         return Err(unknown_setting(name));
     }
     let first = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
@@ -612,6 +619,7 @@ impl SharedSettings {
         if let Some(read_only) = read_only {
             let value = if read_only { "on" } else { "off" };
             now.local.insert("transaction_read_only".to_owned(), value.to_owned());
+            now.forget_derived();
         }
     }
 }

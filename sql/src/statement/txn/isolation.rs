@@ -52,7 +52,7 @@ pub(crate) async fn isolate_statement(context: &mut StatementContext, statement:
 
 /// Returns whether the transaction has this isolation level.
 pub(crate) fn has_level(context: &StatementContext, level: &str) -> bool {
-    context.settings().get("transaction_isolation").is_some_and(|current| current.eq_ignore_ascii_case(level))
+    context.settings().isolation().eq_ignore_ascii_case(level)
 }
 
 /// Refuses to change a time series in a REPEATABLE READ transaction, which could destroy a write that it has not seen.
