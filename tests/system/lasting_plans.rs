@@ -135,6 +135,94 @@ async fn writes_that_are_parsed_again_follow_the_changes_that_concern_them() {
     }
 }
 
+/// Runs `sql` with the numbers below 10 for `#`, and checks that the last ones need no optimizer.
+fn check_planned_once(server: &Server, client: &mut RawClient, sql: &str, expected: &str) {
+    for number in (0..10).map(|number: u8| number.to_string()) {
+        let runs = metric(server, "marigraph_optimizer_runs_total");
+        assert_eq!(answer(client, &sql.replace('#', &number)), expected.replace('#', &number), "{sql}");
+        assert!(&*number < "6" || metric(server, "marigraph_optimizer_runs_total") == runs, "{sql} was planned again");
+    }
+}
+
+#[tokio::test]
+async fn literals_that_vary_become_parameters() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, SETUP);
+    run_all(client, "CREATE TABLE log (id UUID PRIMARY KEY DEFAULT gen_random_uuid(), n INT, day DATE)");
+    for (sql, expected) in [
+        ("SELECT #::int + 0, -1#", "#|-1#"),
+        ("/* a page */ SELECT site + # - #, E'a' FROM k WHERE name = 'k' || '#' AND name <> 'it''s'", "#|a"),
+        ("SELECT site FROM (SELECT * FROM k WHERE name = 'k#' LIMIT 1#) s", "#"),
+        ("WITH s AS (SELECT name, site AS n FROM k WHERE name = 'k#') SELECT n FROM s WHERE n <= #", "#"),
+        (
+            "SELECT row_to_json(k), now() > '202#-01-01'::date - 9999 FROM k WHERE name = 'k#'",
+            r#"{"name":"k#","site":#}|t"#,
+        ),
+        ("UPDATE k SET site = CASE WHEN site < 0 THEN 0 ELSE greatest(#, 0) END WHERE name = 'k#' RETURNING site", "#"),
+        ("INSERT INTO log (n) SELECT site FROM k WHERE name = 'k#' RETURNING n", "#"),
+        ("INSERT INTO log (n, day) VALUES ((SELECT site FROM k WHERE name = 'k#'), current_date) RETURNING n", "#"),
+    ] {
+        check_planned_once(&server, client, sql, expected);
+    }
+}
+
+#[tokio::test]
+async fn literals_keep_the_type_that_their_place_gives_them() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, SETUP);
+    run_all(client, "CREATE VIEW padded AS SELECT name::char(4) AS name FROM k; ALTER TABLE k ADD COLUMN tags TEXT[]");
+    for (sql, executions) in [
+        ("SELECT count(*) FROM padded WHERE name = '#'", [("k1", "1"), ("k2 ", "1")]),
+        ("SELECT count(*) FROM (SELECT name::char(4) FROM k) s WHERE name = '#'", [("k1", "1"), ("k2 ", "1")]),
+        ("SELECT site, -site FROM k WHERE name IN ('k1', 'k2') ORDER BY # LIMIT 1", [("1", "1|-1"), ("2", "2|-2")]),
+        ("SELECT pg_typeof(site + #) FROM k WHERE name = 'k1'", [("1", "integer"), ("3000000000", "bigint")]),
+        ("SELECT site / # FROM k WHERE name = 'k9'", [("2", "4"), ("0", "22012")]),
+        ("UPDATE k SET tags = '{}'::text[] || '#' WHERE name = 'k1' RETURNING tags", [("{a}", "{a}"), ("{b}", "{b}")]),
+    ] {
+        for (literal, expected) in [0, 0, 0, 1, 1, 0, 1, 0, 1].map(|at| executions[at]) {
+            assert_eq!(answer(client, &sql.replace('#', literal)), expected, "{sql} with {literal}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn shared_plans_read_the_session_that_runs_them() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let clients = &mut [(); 2].map(|()| RawClient::connect(server.port, "postgres"));
+    run_all(&mut clients[0], SETUP);
+    run_all(
+        &mut clients[0],
+        "CREATE TABLE log (id UUID PRIMARY KEY DEFAULT gen_random_uuid(), at TIMESTAMPTZ DEFAULT now(), day DATE,
+            tenant TEXT DEFAULT current_setting('app.tenant'))",
+    );
+    let statements = [
+        "SELECT site, now() FROM k WHERE name = 'k' || current_setting('app.tenant')",
+        "UPDATE k SET site = current_setting('app.tenant')::int WHERE name = 'k#' RETURNING site, now()",
+        "INSERT INTO log (day) VALUES (current_date), (current_date) RETURNING tenant, at",
+    ];
+    for (sql, rows) in statements.into_iter().zip([1, 1, 2]) {
+        for number in (0..10).map(|number: u8| number.to_string()) {
+            let client = &mut clients[usize::from(number.as_bytes()[0] % 2)];
+            run_all(client, &format!("BEGIN; SET LOCAL app.tenant = {number}"));
+            let expected = format!("{number}|{}", answer(client, "SELECT transaction_timestamp()"));
+            let runs = metric(&server, "marigraph_optimizer_runs_total");
+            assert_eq!(answer(client, &sql.replace('#', &number)), expected.repeat(rows), "{sql}");
+            assert!(&*number < "8" || metric(&server, "marigraph_optimizer_runs_total") == runs, "{sql}");
+            run_all(client, "COMMIT");
+        }
+    }
+
+    let [client, other] = clients;
+    run_all(other, "SET datestyle = German; SET extra_float_digits = -12");
+    let printed = "SELECT (date '2026-01-01' + site)::text, (site / 3::float8)::text FROM k WHERE name = 'k1'";
+    check_planned_once(&server, client, printed, "2026-01-02|0.3333333333333333");
+    check_planned_once(&server, other, printed, "02.01.2026|0.333");
+    check_planned_once(&server, client, "SELECT current_setting('app.none', true) IS NULL", "t");
+    assert_eq!(answer(client, "SELECT count(DISTINCT id), count(DISTINCT at) FROM log"), "20|10");
+}
+
 #[tokio::test]
 async fn each_transaction_has_a_number_of_its_own() {
     let server = Server::start_temporary(&Options::default()).await;

@@ -353,9 +353,7 @@ impl Session {
         }
 
         let inserted = match &prepared.parsed.statement {
-            Statement::Compound(statement) => {
-                compound::run(self, statement, &BoundParameters { values: &[], types: &[] }).await
-            }
+            Statement::Compound(statement) => compound::run(self, statement, &BoundParameters::NONE).await,
             Statement::InsertValues => parse_and_insert(&mut self.context, &prepared.parsed.text).await,
             Statement::Insert(insert) => {
                 Box::pin(run_insert(

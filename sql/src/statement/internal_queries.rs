@@ -15,6 +15,7 @@ use model::{Result, fail};
 use sqlparser::ast::{self, Expr};
 
 use super::StatementContext;
+use super::plan_cache::generated::run_source_query;
 use super::resolve::TableOrView;
 use crate::values::BoundParameters;
 use sql_context::access::Need;
@@ -43,7 +44,7 @@ pub(crate) async fn compute_assigned_values(
 ) -> Result<Vec<RecordBatch>> {
     let mut planning = context.plan_context();
     Arc::make_mut(&mut planning).set_assigned_outputs(select.projection.len());
-    context.stream_in_context(select, Vec::new(), planning).await?.try_collect().await
+    run_source_query(context, build::query(select), planning, &BoundParameters::NONE).await?.stream.try_collect().await
 }
 
 impl StatementContext {

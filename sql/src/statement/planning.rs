@@ -18,6 +18,7 @@ use super::txn::isolation::has_level;
 use crate::values::Rows;
 use sql_context::catalogs::CatalogContext;
 use sql_query::plan::PlannedQuery;
+use sql_query::tables::context::OutputFormats;
 use sql_query::tables::{FollowerRead, PlanContext};
 use syntax::pgtype::PgType;
 
@@ -34,6 +35,7 @@ impl StatementContext {
             context.origin = origin;
             context.refuses_mistakes = false;
             context.timezone = dialect.zone();
+            context.output_formats = OutputFormats::new(&dialect.values());
             context.double_division = dialect.double_division();
             context.tdengine_functions = dialect.tdengine_functions();
             context.tdengine_results = dialect.tdengine_results();
@@ -55,8 +57,10 @@ impl StatementContext {
         let mut context = PlanContext::new(catalog, &self.database, self.now_us());
         context.timezone = settings.zone();
         context.search_path = self.search_path();
-        context.date_order = settings.values().date_order;
-        context.interval_style = settings.values().interval_style;
+        let formats = settings.values();
+        context.date_order = formats.date_order;
+        context.interval_style = formats.interval_style;
+        context.output_formats = OutputFormats::new(&formats);
         context.user = self.current_user();
         context.backend = self.login.backend;
         context.double_division = settings.double_division();

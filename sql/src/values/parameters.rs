@@ -56,6 +56,9 @@ impl<'a> BoundParameters<'a> {
 }
 
 impl BoundParameters<'_> {
+    /// Those of a statement that has none.
+    pub(crate) const NONE: Self = Self { values: &[], types: &[] };
+
     /// Returns the type and the decoded value of the parameter at index `at`.
     pub(crate) fn value(&self, at: usize, settings: &pgvalue::ValueSettings) -> Option<(PgType, Result<ScalarValue>)> {
         let parameter = self.values.get(at)?;

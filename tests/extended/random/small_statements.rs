@@ -10,12 +10,12 @@ use tests::postgres::Postgres;
 use tests::raw::{self, RawClient};
 use tests::{Options, Server};
 
-const EXECUTIONS: usize = 7;
+const EXECUTIONS: usize = 8;
 /// The number of seeds after which the tables are filled again.
 const SEEDS_PER_LOAD: u64 = 100;
 
 /// Parent 1 has more children than steps accept.
-const TABLES: &str = "DROP TABLE IF EXISTS c, p, g;
+const TABLES: &str = "SET app.tenant = 2; DROP TABLE IF EXISTS c, p, g;
     CREATE TABLE g (id smallint PRIMARY KEY, name text UNIQUE);
     CREATE TABLE p (id int PRIMARY KEY, g smallint REFERENCES g, name text, price numeric(8, 2), f float8, day date);
     CREATE TABLE c (id bigint PRIMARY KEY, p bigint, n int CHECK (n < 1000), note varchar(10), flag bool);
@@ -27,7 +27,8 @@ const TABLES: &str = "DROP TABLE IF EXISTS c, p, g;
         'k' || i % 5, i % 2 = 0 FROM generate_series(0, 1250) i";
 
 /// In these texts, `#` is a number, and `@` a text such as `k3`.
-const PARENT_KEYS: [&str; 9] = [
+const PARENT_KEYS: [&str; 10] = [
+    "p.id = current_setting('app.tenant')::int",
     "p.id = #",
     "p.id IN (#, #, 7)",
     "p.g = #",
@@ -50,7 +51,11 @@ const PARENT_TESTS: [&str; 10] = [
     "p.g IN (SELECT id FROM g WHERE name = @)",
     "p.id NOT IN (SELECT n FROM c WHERE c.p = #)",
 ];
-const PARENT_OUTPUTS: [&str; 10] = [
+const PARENT_OUTPUTS: [&str; 14] = [
+    "p.day < current_date, now() > p.day + #, current_setting('app.tenant') || @",
+    "p.day::text, (p.f / 3)::text, concat(p.day, #)",
+    "row_to_json(p.*), -#",
+    "round(p.price / 3, #), left(p.name, #), p.g = ANY (ARRAY[#, #])",
     "p.name, p.price",
     "upper(p.name), p.day + 1",
     "p.price * #, p.f",
@@ -78,7 +83,16 @@ const AGGREGATES: [&str; 6] = [
     "count(DISTINCT c.n)",
 ];
 const PAGES: [&str; 4] = ["", " LIMIT 3", " LIMIT #", " LIMIT 4 OFFSET #"];
-const OTHER_STATEMENTS: [&str; 16] = [
+const OTHER_STATEMENTS: [&str; 24] = [
+    "SELECT count(*) FROM (SELECT id, note AS name FROM c WHERE p = # AND note = @ ORDER BY id LIMIT #) s WHERE name > @",
+    "WITH s AS (SELECT id, name FROM p WHERE g = #) SELECT s.id, n FROM s JOIN c ON c.id = s.id + # ORDER BY 1",
+    "/* page */ SELECT #::bigint * 2, 'it''s ' || @",
+    "UPDATE c SET n = CASE WHEN n > # THEN n - # ELSE greatest(#, 1) END WHERE id = # RETURNING n",
+    "UPDATE c SET note = current_setting('app.tenant') WHERE id = # RETURNING note, current_setting('app.tenant')",
+    "INSERT INTO c (id, p, n) SELECT id + 3000, #, g FROM p WHERE id = # RETURNING id, p, n",
+    "INSERT INTO c (id, p) VALUES (# + 4000, (SELECT id FROM p WHERE id = # + 1)) RETURNING id, p",
+    "MERGE INTO c USING (SELECT # AS id) s ON c.id = s.id WHEN MATCHED AND n < # THEN UPDATE SET n = n + 1
+        WHEN NOT MATCHED THEN INSERT (id, n) VALUES (s.id, #)",
     "SELECT id, n FROM c WHERE p = # ORDER BY n DESC, id LIMIT #",
     "SELECT id, note FROM c WHERE p = # AND n = # ORDER BY id LIMIT 9",
     "SELECT n, id FROM c WHERE id > # ORDER BY n NULLS FIRST, id LIMIT 5",
@@ -97,7 +111,10 @@ const OTHER_STATEMENTS: [&str; 16] = [
     "INSERT INTO p (id, g) VALUES (#, #)",
 ];
 /// What happens between two executions. Only Marigraph gets the statements about the database.
-const EVENTS: [&str; 14] = [
+const EVENTS: [&str; 17] = [
+    "SELECT set_config('app.tenant', (current_setting('app.tenant')::int % 30 + 3)::text, false)",
+    "SET extra_float_digits = -3",
+    "RESET extra_float_digits",
     "UPDATE c SET p = p + 1 WHERE id % 50 = 3 AND id < 150",
     "UPDATE p SET name = lower(name), g = (g + 1) % 6 WHERE id % 5 = 0",
     "DELETE FROM c WHERE id = (SELECT min(id) FROM c WHERE n = 5)",
@@ -195,7 +212,9 @@ async fn small_statements() {
                 event if event.contains("DATABASE") => maintenance = Some(event),
                 event
                     if is_idle
-                        || ["UPDATE", "DELETE", "COMMIT", "ROLLBACK"].iter().any(|verb| event.starts_with(verb)) =>
+                        || ["SELECT", "UPDATE", "DELETE", "COMMIT", "ROLLBACK"]
+                            .iter()
+                            .any(|verb| event.starts_with(verb)) =>
                 {
                     compare(event, &raw::query(event));
                 }

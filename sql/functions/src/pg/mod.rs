@@ -63,7 +63,7 @@ pub(crate) use regexp::regex_translate::compile_regex;
 pub use regexp::regexp_like_function;
 use regexp::similar;
 pub use series::series_table::{TIMESTAMP_SERIES, TimestampSeriesFunction};
-pub use session_state::{is_system_function, names_objects, reads_session};
+pub use session_state::{is_session_value, is_system_function, names_objects, reads_session};
 pub use tdengine::dialect::{as_decimal, as_double, as_timestamp};
 pub use tdengine::iso8601_function;
 use tdengine::{dialect, finalizers};

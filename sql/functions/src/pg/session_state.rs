@@ -41,23 +41,37 @@ pub fn names_objects(field: &Field) -> bool {
     PgType::from_field(field).name.trim_start_matches('_').starts_with("reg")
 }
 
-/// Returns whether a value has the same text in every session.
-fn has_one_format(field: &FieldRef) -> bool {
+/// Returns whether a value or any part of it [names objects](names_objects).
+fn holds_object_names(field: &FieldRef) -> bool {
     match field.data_type() {
-        DataType::List(element) => has_one_format(element),
-        DataType::Struct(fields) => fields.iter().all(has_one_format),
-        DataType::Boolean | DataType::Null => true,
-        other => (other.is_string() || other.is_integer() || other.is_decimal()) && !names_objects(field),
+        DataType::List(element) if holds_object_names(element) => true,
+        DataType::Struct(fields) => fields.iter().any(holds_object_names),
+        _ => names_objects(field),
     }
 }
 
-/// Returns whether a call depends on more than its arguments, the time zone, the dialect and the formats of input.
+/// Returns whether the function of this name reads only the session and its clock, and so gives one value for the same
+/// arguments throughout a statement that does not call `set_config`.
+pub fn is_session_value(name: &str) -> bool {
+    const IDENTITIES: [&str; 7] = [
+        "current_database",
+        "current_schema",
+        "current_setting",
+        "current_user",
+        "pg_backend_pid",
+        "session_user",
+        "txid_current",
+    ];
+    FunctionClass::of_name(name) == FunctionClass::Clock && name != "age" || IDENTITIES.contains(&name)
+}
+
+/// Returns whether a call depends on more of the session than its time zone, its dialect and the formats of values.
 pub fn reads_session(function: &ScalarUDF, args: &[FieldRef], result: &FieldRef) -> bool {
+    const SELF_CONTAINED: [&str; 3] = ["clock_timestamp", "random", "uuid"];
     let name = function.name();
-    let may_print = name != "to_char" && (result.data_type().is_string() || result.data_type().is_nested());
     function.signature().volatility != Volatility::Immutable
+        && !SELF_CONTAINED.contains(&name)
         && (is_system_function(name)
             || FunctionClass::of_name(name) != FunctionClass::Immutable
-            || may_print && !args.iter().all(has_one_format)
-            || args.iter().chain([result]).any(|field| names_objects(field)))
+            || args.iter().chain([result]).any(holds_object_names))
 }

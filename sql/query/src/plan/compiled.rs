@@ -14,6 +14,7 @@ use syntax::pgtype::OutputColumn;
 
 use super::runtime::planner_pool::inline_budget;
 use super::runtime::query_state::QueryState;
+use super::session_values::SessionValues;
 use super::template::parameter_index;
 use super::{PlannedQuery, Planner};
 use crate::tables::PlanContext;
@@ -118,15 +119,15 @@ impl CompiledExpressions {
         self.exprs.iter().flat_map(collect_columns).any(|column| column.index() == index)
     }
 
-    /// Evaluates the expressions for the rows of `input`, or once. Returns `None` if the caller must plan them with
-    /// these values instead, which also reports any error. They have no side effects.
+    /// Evaluates the expressions for `rows` rows with the columns `input`. Returns `None` if the caller must plan them
+    /// with these values instead, which also reports any error. They have no side effects.
     pub fn evaluate(
         &self,
-        input: Option<&RecordBatch>,
+        input: &[ArrayRef],
+        rows: usize,
         parameter: &dyn Fn(usize) -> Option<ScalarValue>,
     ) -> Option<Vec<ArrayRef>> {
-        let (columns, rows) = input.map_or((&[][..], 1), |input| (input.columns(), input.num_rows()));
-        self.try_evaluate(columns, rows, parameter)?.ok()
+        self.try_evaluate(input, rows, parameter)?.ok()
     }
 
     /// Like [`Self::evaluate`], but returns the errors of the expressions themselves.
@@ -156,7 +157,7 @@ impl CompiledExpressions {
 
     /// Evaluates expressions that read no columns.
     pub fn evaluate_values(&self, parameter: &dyn Fn(usize) -> Option<ScalarValue>) -> Option<Vec<ScalarValue>> {
-        self.evaluate(None, parameter)?.iter().map(|array| ScalarValue::try_from_array(array, 0).ok()).collect()
+        self.evaluate(&[], 1, parameter)?.iter().map(|array| ScalarValue::try_from_array(array, 0).ok()).collect()
     }
 }
 
@@ -214,6 +215,8 @@ pub(super) fn is_unbounded(expr: &Expr) -> bool {
 pub struct CompiledSelect {
     /// The select list.
     pub expressions: CompiledExpressions,
+    /// Its parameters after those of the statement.
+    pub session_values: SessionValues,
     /// The columns of the result, for the client.
     pub columns: Arc<[OutputColumn]>,
     /// The same for Arrow.
@@ -231,7 +234,8 @@ impl CompiledSelect {
 impl Planner {
     /// Compiles a query, if it has the shape of a [`CompiledSelect`].
     pub fn compile_select(&self, planned: &PlannedQuery) -> Option<CompiledSelect> {
-        let LogicalPlan::Projection(list) = &planned.plan else { return None };
+        let session_values = SessionValues::find(&planned.plan, planned.parameters.len(), &planned.context)?;
+        let LogicalPlan::Projection(list) = session_values.replace_calls(planned.plan.clone())? else { return None };
         // Tables of changed rows are joined only by their row numbers.
         let has_partners = planned.context.changed_rows.len() > 1;
         let is_bare = super::scans::all_nodes(&planned.plan, |node| {
@@ -253,6 +257,7 @@ impl Planner {
             .filter(|_| !context.embeds_now())?;
         Some(CompiledSelect {
             expressions,
+            session_values,
             columns: Arc::clone(&planned.columns),
             schema: Arc::clone(list.schema.inner()),
             context,

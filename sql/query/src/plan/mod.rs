@@ -33,6 +33,7 @@ mod scans;
 pub(crate) mod semantics;
 mod serializable;
 mod series_parameters;
+pub mod session_values;
 mod shared_states;
 mod sharing;
 mod small;
@@ -378,6 +379,10 @@ impl Planner {
             build::query(ast::Select { projection: vec![build::aliased_item(expr, "value")], ..build::empty_select() });
         let lowered = LoweredQuery { query, tables: HashMap::new(), fills: HashMap::new(), sources: Vec::new() };
         let plan = self.build_logical(state, &lowered, context, parameter_fields(types), &lowered.query)?;
+        // The value becomes a part of the query's plan, which then serves no other statement.
+        if plan.any_expr(|part| session_values::as_session_call(part).is_some()) {
+            context.now();
+        }
         let plan = parameters::replace_with_values(plan, values).and_then(|plan| coerce::coerce(plan, context));
         match plan
             .and_then(|plan| state.simplify_constant(plan.expressions().swap_remove(0)))

@@ -24,7 +24,7 @@ use sql_context::catalogs::CatalogContext;
 use sql_context::settings::Pushdown;
 use sql_functions::pg::casts::enums;
 use syntax::pgtype::PgType;
-use syntax::pgvalue::{DateOrder, IntervalStyle, TimeZone, ValueSettings};
+use syntax::pgvalue::{DateOrder, DateStyle, IntervalStyle, TimeZone, ValueSettings};
 
 /// The timestamp precision of the tables that a statement reads.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,6 +52,22 @@ impl TablePrecision {
             has_finer_columns: self.has_finer_columns || other.has_finer_columns,
             has_coarser_ticks: self.has_coarser_ticks || other.has_coarser_ticks,
         }
+    }
+}
+
+/// The settings that only affect how values are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OutputFormats {
+    date_style: DateStyle,
+    extra_float_digits: i32,
+    bytea_escape: bool,
+}
+
+impl OutputFormats {
+    /// Picks them out of a session's settings.
+    pub const fn new(settings: &ValueSettings) -> Self {
+        let ValueSettings { date_style, extra_float_digits, bytea_escape, .. } = *settings;
+        Self { date_style, extra_float_digits, bytea_escape }
     }
 }
 
@@ -154,11 +170,15 @@ pub struct PlanContext {
     pub date_order: DateOrder,
     /// The value of `IntervalStyle`, which determines whether a leading sign applies to all fields of an interval.
     pub interval_style: IntervalStyle,
+    /// The other settings that functions read to turn values into text.
+    pub output_formats: OutputFormats,
     /// The value of `now()` in this statement or transaction, in microseconds since the epoch. Code that embeds it in a
     /// plan must call [`PlanContext::now`] instead.
     pub now_us: i64,
     /// Whether the current time has been embedded in the plan.
     pub(crate) embeds_now: Arc<AtomicBool>,
+    /// Whether `now()` stays a call, which a template or a compiled list turns into a parameter.
+    pub defers_now: bool,
     /// Present if the caller has asked for them.
     pub(crate) findings: Option<Arc<Mutex<Findings>>>,
     /// Whether the mistakes that PostgreSQL refuses are errors. Earlier releases have run them, so stored SQL may have
@@ -231,8 +251,10 @@ impl PlanContext {
             timezone: TimeZone::UTC,
             date_order: DateOrder::Mdy,
             interval_style: IntervalStyle::Postgres,
+            output_formats: OutputFormats::new(&ValueSettings::default()),
             now_us,
             embeds_now: Arc::default(),
+            defers_now: false,
             findings: None,
             refuses_mistakes: false,
             has_refused: Arc::default(),
@@ -477,6 +499,7 @@ impl PlanContext {
             timezone,
             date_order,
             interval_style,
+            output_formats,
             now_us: _,
             table_precision: _,
             has_tdengine_totals,
@@ -484,6 +507,7 @@ impl PlanContext {
             scalar_outputs,
             target_precision,
             embeds_now: _,
+            defers_now: _,
             findings: _,
             refuses_mistakes,
             has_refused: _,
@@ -518,6 +542,7 @@ impl PlanContext {
             && *timezone == other.timezone
             && *date_order == other.date_order
             && *interval_style == other.interval_style
+            && *output_formats == other.output_formats
             && *user == other.user
             && *read_access == other.read_access
             && *double_division == other.double_division

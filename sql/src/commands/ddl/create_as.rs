@@ -69,7 +69,7 @@ pub(crate) async fn create_table_as(context: &mut StatementContext, statement: C
     let source = InsertSource::Query(query.clone());
     let target =
         InsertTarget { alias: None, table: table.clone(), using: None, columns: None, overriding: None, source };
-    let mut staged = stage_query(context, &target, &provisional, &query, Vec::new(), &[]).await?;
+    let mut staged = stage_query(context, &target, &provisional, &query, &crate::values::BoundParameters::NONE).await?;
     let count = staged.rows();
 
     let start = supervisor::UndoPoint::now();

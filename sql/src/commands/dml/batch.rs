@@ -39,9 +39,6 @@ use crate::statement::resolve;
 use crate::statement::row_query::collect_batch;
 use crate::values::{BoundParameters, Outcome, Rows};
 
-/// The clauses that a batch evaluates once have no parameters.
-const NO_PARAMETERS: BoundParameters<'static> = BoundParameters { values: &[], types: &[] };
-
 /// Returns whether the text and the table of an INSERT allow batches. Each batch checks the rest.
 pub(crate) async fn allows_batches(context: &StatementContext, insert: &Insert, template: &InsertTemplate) -> bool {
     if has_parameter_in_clauses(insert) {
@@ -73,7 +70,8 @@ fn has_independent_executions(
 ) -> Result<bool> {
     let PlainTable { database, relation } = table;
     let updates = upsert.into_iter().flat_map(Upsert::list_expressions).map(SelectItem::UnnamedExpr);
-    let clauses = expand_functions(context, Vec::from_iter(insert.returning.iter().cloned().chain(updates)))?;
+    let clauses = template.expressions.iter().chain(&insert.returning).cloned().chain(updates);
+    let clauses = expand_functions(context, Vec::from_iter(clauses))?;
     let checks = relation.checks().map(|check| parse_expression(&check.expression).map(SelectItem::UnnamedExpr));
     let mut checks = checks.collect::<Result<Vec<_>>>()?;
     user_objects::expand(&mut checks, database, &Default::default(), true)?;
@@ -138,7 +136,7 @@ pub(crate) async fn run_batch(
     let Some(upsert) = upsert else {
         let mut written = WrittenRows { positions: (0..executions.len() * rows_each).collect(), returned: None };
         if !insert.returning.is_empty() {
-            written.returned = Some(return_inserted_rows(context, insert, &batches, &NO_PARAMETERS).await?);
+            written.returned = Some(return_inserted_rows(context, insert, &batches, &BoundParameters::NONE).await?);
         }
         write_batches(context, batches).await?;
         finish_statement(context).await?;
@@ -151,7 +149,7 @@ pub(crate) async fn run_batch(
     for part in split_at_repeated_keys(&hashes, executions.len(), rows_each) {
         let (_, returning) = resolve_returning(context, insert).await?;
         let rows = proposed.slice(part.start * rows_each, part.len() * rows_each);
-        let written = upsert.write(context, &rows, returning, &NO_PARAMETERS).await?;
+        let written = upsert.write(context, &rows, returning, &BoundParameters::NONE).await?;
         finish_statement(context).await?;
         outcomes.extend(divide_result(written, part.len(), rows_each).await?);
     }
@@ -174,7 +172,7 @@ async fn build_rows(
     let mut buffer = InsertBuffer::new(context.plane().catalog(), context.literal_context());
     let target = buffer.add_template(template, table).ok_or_else(cannot_batch)?;
     for bound in executions {
-        // Only a list that reads neither the session nor a moving clock is compiled.
+        // A list that calls a function for its effect is never compiled.
         let computed = evaluate_list(context, &template.expressions, bound).await.ok_or_else(cannot_batch)?;
         append_rows(&mut buffer, target, bound, &computed, &settings)?;
     }

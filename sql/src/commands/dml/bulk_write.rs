@@ -3,7 +3,6 @@
 //! Rows that fit in memory are written at once. Otherwise they are read back from a temporary file and written in
 //! groups, each of which is atomic on its own. In a transaction, all rows are buffered until COMMIT.
 
-use datafusion::common::ScalarValue;
 use futures::TryStreamExt;
 use model::Result;
 use sqlparser::ast;
@@ -16,11 +15,11 @@ use super::query_rows::{convert_query_rows, list_target_columns, resolve_target}
 use crate::staging::{StagedRows, StagingBuffer};
 use crate::statement::StatementContext;
 use crate::statement::constraints::{CheckTime, check_new_rows};
+use crate::statement::plan_cache::generated::run_source_query;
 use crate::statement::scan_retry::ScanRetries;
 use crate::statement::txn::writes::check_writes;
-use crate::values::group_by_database;
+use crate::values::{BoundParameters, group_by_database};
 use syntax::insert::InsertBatch;
-use syntax::pgtype::PgType;
 use syntax::statement::InsertTarget;
 
 /// Creates a buffer that collects a statement's rows before they are written. `what` names the statement in errors,
@@ -36,12 +35,11 @@ pub(crate) async fn stage_query(
     target: &InsertTarget,
     tables: &InsertTables,
     query: &ast::Query,
-    values: Vec<ScalarValue>,
-    types: &[PgType],
+    bound: &BoundParameters<'_>,
 ) -> Result<StagedRows> {
     let mut retries = ScanRetries::default();
     loop {
-        let staged = try_stage_query(context, target, tables, query, values.clone(), types).await;
+        let staged = try_stage_query(context, target, tables, query, bound).await;
         if !retries.should_retry(&staged) {
             return staged;
         }
@@ -53,15 +51,12 @@ async fn try_stage_query(
     target: &InsertTarget,
     tables: &InsertTables,
     query: &ast::Query,
-    values: Vec<ScalarValue>,
-    types: &[PgType],
+    bound: &BoundParameters<'_>,
 ) -> Result<StagedRows> {
     let (table, _) = resolve_target(target, tables)?;
     let columns = list_target_columns(target, tables)?;
     let planning = context.plan_context().with_target_columns(columns).with_target_precision(table.precision);
-    let types: Vec<Option<PgType>> = types.iter().copied().map(Some).collect();
-    let planned = context.planner.plan_query(query, planning, &types).await?;
-    let (_, mut stream) = context.planner.execute(&planned, values).await?;
+    let mut stream = Box::pin(run_source_query(context, query.clone(), planning, bound)).await?.stream;
     let mut staged = staging_buffer(context, "INSERT … SELECT");
     while let Some(batch) = stream.try_next().await? {
         for rows in convert_query_rows(context, target, tables, vec![batch])? {

@@ -24,8 +24,8 @@ use crate::staging::StagedRows;
 use crate::statement::StatementContext;
 use crate::statement::constraints::rows::add_generated_columns;
 use crate::statement::internal_queries::{compute_assigned_values, internal_select};
-use crate::statement::plan_cache::select_lists::evaluate_list;
-use crate::values::{BoundParameters, scalar_to_cell};
+use crate::statement::plan_cache::select_lists::repeat_list;
+use crate::values::scalar_to_cell;
 use sql_context::plain_table::PlainTable;
 use syntax::insert::{self, InsertBatch, ResolvedTable, TableResolver};
 use syntax::parser::nextval_argument;
@@ -185,25 +185,22 @@ pub(crate) async fn evaluate_default(
         return take(&constant, &indices, None).map_err(model::Error::internal);
     }
 
-    // One row can often do without a query. Otherwise a query evaluates the expression once for each row.
+    // A few rows can often do without a query. Either way, the expression is evaluated once for each row.
     let projection = vec![ast::SelectItem::UnnamedExpr(sql_query::lower::mark_as_stored(expr))];
-    let settings = Arc::new(context.value_settings());
-    if rows == 1
-        && let Some(values) = evaluate_list(context, &projection, &BoundParameters { values: &[], types: &[] }).await
-    {
-        return insert::cells_to_array(
-            &[scalar_to_cell(&values[0], column, &settings)?],
-            column,
-            precision,
-            &literal_context,
-        );
-    }
+    let arrays = match repeat_list(context, &projection, rows).await {
+        Some(arrays) => arrays,
+        None => {
+            let series = internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))?;
+            let batches = Box::pin(compute_assigned_values(context, ast::Select { projection, ..series })).await?;
+            batches.iter().map(|batch| Arc::clone(batch.column(0))).collect()
+        }
+    };
 
-    let select = ast::Select { projection, ..internal_select(&format!("SELECT 1 FROM generate_series(1, {rows})"))? };
+    let settings = context.shared_value_settings();
     let mut cells = Vec::with_capacity(rows);
-    for batch in Box::pin(compute_assigned_values(context, select)).await? {
-        for row in 0..batch.num_rows() {
-            let value = ScalarValue::try_from_array(batch.column(0), row).map_err(model::Error::internal)?;
+    for array in arrays {
+        for row in 0..array.len() {
+            let value = ScalarValue::try_from_array(&array, row).map_err(model::Error::internal)?;
             cells.push(scalar_to_cell(&value, column, &settings)?);
         }
     }

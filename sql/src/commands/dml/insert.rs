@@ -107,7 +107,7 @@ pub(crate) async fn parse_fast_insert(context: &StatementContext, text: &str) ->
 pub(crate) async fn parse_and_insert(context: &mut StatementContext, text: &str) -> Result<Outcome> {
     let insert = syntax::parser::parse_insert(text, &context.parser_options())?;
     context.text = Arc::from(text);
-    Box::pin(run_insert(context, insert, &BoundParameters { values: &[], types: &[] })).await
+    Box::pin(run_insert(context, insert, &BoundParameters::NONE)).await
 }
 
 /// Runs an INSERT from its AST.
@@ -139,8 +139,7 @@ pub(crate) async fn run_insert(
     if let [target] = insert.targets.as_slice()
         && let InsertSource::Query(query) = &target.source
     {
-        let values = context.parameter_values(bound)?;
-        let staged = Box::pin(stage_query(context, target, &tables, query, values, bound.types)).await?;
+        let staged = Box::pin(stage_query(context, target, &tables, query, bound)).await?;
         if has_conflict_clause {
             let reserved = context.planner.memory().query_reservation("the rows of ON CONFLICT");
             let batches = super::inserted_rows::load_staged_rows(&staged, &reserved).await?;

@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, BooleanArray, RecordBatch};
 use datafusion::arrow::compute::filter_record_batch;
@@ -31,12 +32,13 @@ use crate::staging::StagingBuffer;
 use crate::statement::StatementContext;
 use crate::statement::constraints::rows::rows_from_query;
 use crate::statement::internal_queries::{format_target_table, internal_select, to_ticks};
+use crate::statement::plan_cache::generated::run_source_query;
 use crate::statement::resolve::{self, ResolvedObject};
 use crate::statement::row_query::numbered_items;
 use crate::values::{BoundParameters, Outcome};
 use sql_context::access::Need;
 use sql_context::plain_table::PlainTable;
-use sql_query::plan::PlannedQuery;
+use sql_query::tables::PlanContext;
 use syntax::build;
 use syntax::pgtype::PgType;
 use syntax::statement::{Merge, MergeAction};
@@ -64,7 +66,7 @@ pub(crate) fn describe<'a>(
         context.authorizer().check_merge(statement, &mut found).await?;
         let merge = ResolvedMerge::new(statement, &found)?;
         merge.assignments.iter().for_each(|assignments| infer_assigned_parameters(assignments, &mut types));
-        Ok(merge.plan(context, &types).await?.parameters)
+        Ok(context.planner.plan_query(&merge.build_query()?, merge.build_context(context), &types).await?.parameters)
     })
 }
 
@@ -129,12 +131,10 @@ impl<'a> ResolvedMerge<'a> {
         Ok(Self { statement, table, assignments })
     }
 
-    async fn plan(&self, context: &StatementContext, types: &[Option<PgType>]) -> Result<PlannedQuery> {
-        let query = Box::new(self.build_query()?);
+    fn build_context(&self, context: &StatementContext) -> Arc<PlanContext> {
         let skipped = std::iter::repeat_n(None, ROW_ID + 1 + self.table.relation.columns.len());
         let targets = skipped.chain(self.assignments.iter().flatten().map(|(column, _)| Some(column)));
-        let planning = context.plan_context().with_target_columns(targets);
-        context.planner.plan_query(&query, planning, types).await
+        context.plan_context().with_target_columns(targets)
     }
 
     fn build_query(&self) -> Result<ast::Query> {
@@ -207,9 +207,8 @@ impl<'a> ResolvedMerge<'a> {
         locker: &mut RowLocker,
         bound: &BoundParameters<'_>,
     ) -> Result<MergeChanges> {
-        let types: Vec<_> = bound.types.iter().copied().map(Some).collect();
-        let planned = self.plan(context, &types).await?;
-        let mut batches = context.run_planned(&planned, context.parameter_values(bound)?).await?.stream;
+        let rows = Box::pin(run_source_query(context, self.build_query()?, self.build_context(context), bound)).await?;
+        let mut batches = rows.stream;
         let editors = self
             .assignments
             .iter()

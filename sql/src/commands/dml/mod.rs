@@ -36,7 +36,7 @@ use crate::values::{BoundParameters, Outcome};
 
 /// Runs a generated INSERT or DELETE in the session's transaction, and returns the number of its rows.
 pub(crate) async fn run_internal_write(context: &mut StatementContext, text: &str) -> Result<u64> {
-    let bound = BoundParameters { values: &[], types: &[] };
+    let bound = BoundParameters::NONE;
     let outcome = match syntax::parser::parse_statement(text, &Default::default())? {
         Statement::Insert(insert) => Box::pin(insert::run_insert(context, *insert, &bound)).await?,
         Statement::Modify(delete) => {

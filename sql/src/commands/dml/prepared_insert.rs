@@ -114,7 +114,7 @@ pub(crate) fn try_insert_sync(
         [] => Vec::new(),
         items => {
             let list = context.plans.find_list(SelectList::of_values(items, bound.types))?;
-            list.expressions.evaluate_values(&read_parameters(context, bound))?
+            list.expressions.evaluate_values(&read_parameters(context, &list, bound))?
         }
     };
     let PendingRows { buffer, inserts, settings } = &mut **context.pending_rows.as_mut()?;

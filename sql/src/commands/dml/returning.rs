@@ -195,7 +195,7 @@ impl<'a> Returning<'a> {
             && changed.num_rows() <= COMPILED_ROWS_MAX
             && let Some(batch) = compiled
                 .expressions
-                .evaluate(Some(changed), &read_parameters(context, bound))
+                .evaluate(changed.columns(), changed.num_rows(), &read_parameters(context, &compiled, bound))
                 .and_then(|columns| RecordBatch::try_new(Arc::clone(&compiled.schema), columns).ok())
         {
             return Ok(batch_to_rows(&compiled, batch, tag));

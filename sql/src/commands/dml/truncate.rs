@@ -52,7 +52,7 @@ pub(crate) async fn truncate_tables(
 
     // A time series is emptied by a DELETE without a condition.
     for name in time_series {
-        let bound = BoundParameters { values: &[], types: &[] };
+        let bound = BoundParameters::NONE;
         Box::pin(run_modification(
             context,
             &Modification::delete_all(name),

@@ -58,7 +58,7 @@ async fn evaluate_expressions(
     let query = RowQuery::over_whole_rows(context, table, &[(&table.relation.name, rows)])?;
     let items = numbered_items(expressions);
     let list = SelectList { items: &items, types: &[], rows: Some(&query), defined_in: Some(table), is_assigned };
-    if let Some(values) = Box::pin(evaluate_rows(context, list, &BoundParameters { values: &[], types: &[] })).await {
+    if let Some(values) = Box::pin(evaluate_rows(context, list, &BoundParameters::NONE)).await {
         return Ok(values);
     }
     let planning = Arc::new(list.build_context(context));

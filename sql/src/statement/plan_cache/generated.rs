@@ -1,5 +1,5 @@
-//! Shares the plans of the queries that UPDATE, DELETE and FOR UPDATE generate. They have no text, so they are found by
-//! their syntax trees.
+//! Shares the plans of the queries with which writes and FOR UPDATE find their rows. They have no text of their own, so
+//! they are found by their syntax trees.
 
 use std::hash::BuildHasher;
 use std::sync::{Arc, OnceLock};
@@ -123,7 +123,7 @@ impl TreeKey {
 
         let (query, masked) = (&select.query, select.mask(context));
         let literals = masked.literals.clone();
-        let mut normalized = NormalizedText { key: String::new(), literals, positions: Vec::new(), child: None };
+        let mut normalized = NormalizedText { key: key.clone(), literals, positions: Vec::new(), child: None };
         let plan = if values.is_empty() {
             // The parts of the query come from several texts, so their positions are not distinct. The gaps are for
             // signs.
@@ -192,6 +192,18 @@ fn visit_operands(expr: &mut Expr, visit: &mut dyn FnMut(&mut Expr, LiteralType)
         }
         _ => {}
     }
+}
+
+/// Runs the query that supplies the rows or values of a write.
+pub(crate) async fn run_source_query(
+    context: &StatementContext,
+    query: ast::Query,
+    planning: Arc<PlanContext>,
+    bound: &BoundParameters<'_>,
+) -> Result<Rows> {
+    let select = Arc::new(GeneratedSelect::new(query, Vec::new()));
+    let cell = PlanCell::default();
+    GeneratedQuery::prepare(context, select, planning, bound.types, &cell).await?.run(context, bound).await
 }
 
 impl<'a> GeneratedQuery<'a> {

@@ -3,14 +3,17 @@
 //! | Module | Finds | By | Shared by |
 //! |---|---|---|---|
 //! | `normalized`, `shared` | the plan of a query | its text without literals | all sessions |
-//! | `generated` | the plan that finds rows to change or lock | its syntax tree without literals | all sessions |
+//! | `generated` | the plan that finds rows to write or lock | its syntax tree without literals | all sessions |
 //! | `statements` | a prepared statement | its text and parameter types | one session |
 //! | `select_lists` | compiled VALUES, defaults, checks, ON CONFLICT and RETURNING | their expressions | one session |
 //! | `reuse` | the plan of a prepared statement | the statement | its executions |
+//!
+//! `parameterize` chooses the literals that the first two take as parameters.
 
 mod child_names;
 pub(crate) mod generated;
 mod normalized;
+mod parameterize;
 pub(crate) mod reuse;
 pub(crate) mod select_lists;
 mod shared;

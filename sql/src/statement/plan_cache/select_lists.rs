@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::ArrayRef;
 use datafusion::common::ScalarValue;
 use sql_query::plan::compiled::CompiledSelect;
-use sql_query::plan::template::relative_time::replace_current_time;
 use sql_query::tables::PlanContext;
 use sql_query::tables::changed_rows::ChangedRowsTable;
 use sqlparser::ast::{self, SelectItem};
@@ -136,14 +135,11 @@ impl super::PlanCache {
 
 async fn compile(context: &StatementContext, list: SelectList<'_>) -> Option<CompiledSelect> {
     let planner = &context.planner;
-    let planning = Arc::new(list.build_context(context));
-    let mut items = list.items.to_vec();
-    let types: Vec<_> = list.types.iter().copied().chain([PgType::TIMESTAMPTZ]).map(Some).collect();
-    // The time is the parameter after the client's. In RETURNING, a bare call also names its column.
-    for item in items.iter_mut().filter(|item| list.rows.is_none() || matches!(item, SelectItem::ExprWithAlias { .. }))
-    {
-        replace_current_time(item, types.len());
-    }
+    let mut planning = list.build_context(context);
+    planning.defers_now = true;
+    let planning = Arc::new(planning);
+    let items = list.items.to_vec();
+    let types: Vec<_> = list.types.iter().copied().map(Some).collect();
     let planned = match list.rows {
         Some(rows) => {
             RowQuery { tables: list.copy_empty_tables(), precision: rows.precision }
@@ -162,12 +158,14 @@ async fn compile(context: &StatementContext, list: SelectList<'_>) -> Option<Com
 /// Returns the values of the parameters of a compiled list, by their index.
 pub(crate) fn read_parameters(
     context: &StatementContext,
+    list: &CompiledSelect,
     bound: &BoundParameters<'_>,
 ) -> impl Fn(usize) -> Option<ScalarValue> {
     let settings = std::cell::LazyCell::new(|| context.shared_value_settings());
-    move |index| match bound.value(index, &settings) {
-        Some((_, value)) => value.ok(),
-        None => Some(ScalarValue::TimestampMicrosecond(Some(context.now_us()), Some("UTC".into()))),
+    let session_values = list.session_values.evaluate(context.now_us(), || Arc::new(context.catalog_context()));
+    move |index| match index.checked_sub(bound.types.len()) {
+        None => bound.value(index, &settings)?.1.ok(),
+        Some(at) => session_values.as_ref()?.get(at).cloned(),
     }
 }
 
@@ -181,7 +179,20 @@ pub(crate) async fn evaluate_list(
         return Some(Vec::new());
     }
     let compiled = context.plans.compile_list(context, SelectList::of_values(items, bound.types)).await?;
-    compiled.expressions.evaluate_values(&read_parameters(context, bound))
+    compiled.expressions.evaluate_values(&read_parameters(context, &compiled, bound))
+}
+
+/// Evaluates a list without tables and parameters `rows` times. Returns `None` if the caller must run it as a query.
+pub(crate) async fn repeat_list(
+    context: &StatementContext,
+    items: &[SelectItem],
+    rows: usize,
+) -> Option<Vec<ArrayRef>> {
+    if rows > COMPILED_ROWS_MAX {
+        return None;
+    }
+    let compiled = context.plans.compile_list(context, SelectList::of_values(items, &[])).await?;
+    compiled.expressions.evaluate(&[], rows, &read_parameters(context, &compiled, &BoundParameters::NONE))
 }
 
 /// Evaluates a list for its rows. Returns `None` if the caller must run it as a query.
@@ -193,6 +204,7 @@ pub(crate) async fn evaluate_rows(
     let tables =
         &list.rows.filter(|rows| rows.tables[0].rows <= COMPILED_ROWS_MAX && rows.tables[0].batches.len() == 1)?.tables;
     let compiled = context.plans.compile_list(context, list).await?;
-    let columns = tables.iter().flat_map(|table| table.batches[0].columns()).map(|column| ("", Arc::clone(column)));
-    compiled.expressions.evaluate(Some(&RecordBatch::try_from_iter(columns).ok()?), &read_parameters(context, bound))
+    let columns: Vec<_> = tables.iter().flat_map(|table| table.batches[0].columns()).cloned().collect();
+    let rows = tables[0].batches[0].num_rows();
+    compiled.expressions.evaluate(&columns, rows, &read_parameters(context, &compiled, bound))
 }

@@ -167,6 +167,16 @@ impl SharedPlans {
         self.inner.lock().entries.peek(text).map(|entry| entry.plans.clone()).unwrap_or_default()
     }
 
+    /// Returns for each of the `literals` of a text whether one of its plans was built for another value, or for any.
+    pub(super) fn find_varying_literals(&self, text: &str, literals: &[String]) -> Vec<bool> {
+        let plans = self.list_plans(text);
+        let varies = |(at, literal): (usize, &String)| {
+            let mut slots = plans.iter().filter_map(|plan| plan.slots.get(at));
+            slots.any(|slot| !matches!(slot, LiteralSlot::Fixed(fixed) if fixed == literal))
+        };
+        literals.iter().enumerate().map(varies).collect()
+    }
+
     /// Returns whether it is worth building another cached plan for this query text. It is not once earlier attempts
     /// have failed or too many plans went unused.
     pub(crate) fn can_insert(&self, text: &str) -> bool {

@@ -479,7 +479,7 @@ impl Coercer<'_> {
         if is_conversion(&call.func) {
             return Ok(casts::coerce_conversion(self, call));
         }
-        if matches!(call.name(), "now" | "current_timestamp") && call.args.is_empty() {
+        if matches!(call.name(), "now" | "current_timestamp") && call.args.is_empty() && !self.context.defers_now {
             let now = timestamp_scalar(TimeUnit::Microsecond, self.context.now(), Arc::from("UTC"));
             return Ok(Expr::Literal(now, None));
         }

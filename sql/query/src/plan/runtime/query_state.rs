@@ -195,7 +195,7 @@ impl QueryState {
         let expr = expr.transform_up(|part| compare_distant_times(part, schema))?.data;
         let expr = simplifier.simplify(self.share_operands(expr, schema)?)?;
         let expr = crate::plan::semantics::guards::guard_value(expr, schema, &self.props)?.data;
-        create_physical_expr(&expr, schema, &self.props, &PhysicalPlanningContext::default())
+        self.compile_optimized(&expr, schema)
     }
 
     /// Compiles an expression of an optimized plan as it is.

@@ -21,6 +21,7 @@ use crate::plan::parameters::{remove_type_marks, replace_with_values};
 use crate::plan::runtime::planner_pool::inline_budget;
 use crate::plan::runtime::tuning::has_join;
 use crate::plan::scans::{all_nodes, list_scans, number_scans};
+use crate::plan::session_values::SessionValues;
 use crate::plan::shared_states::PlanShape;
 use crate::plan::small::SmallPlan;
 use crate::plan::{PlannedQuery, Planner, join_order, parameter_field};
@@ -39,7 +40,8 @@ impl Planner {
         values: &[ScalarValue],
         original: &PlannedQuery,
     ) -> Option<PlanTemplate> {
-        let context = Arc::new(PlanContext { embeds_now: Arc::default(), ..PlanContext::clone(&original.context) });
+        let context = PlanContext::clone(&original.context);
+        let context = Arc::new(PlanContext { embeds_now: Arc::default(), defers_now: true, ..context });
         let time_offsets = match original.context.embeds_now() {
             true => relative_time::replace_with_parameters(&mut query, fields.len(), &context),
             false => Vec::new(),
@@ -109,11 +111,7 @@ impl Planner {
         original: &LogicalPlan,
     ) -> Option<PlanTemplate> {
         let is_simple = PlanShape::from_plan(&planned.plan).simple;
-        if planned.large
-            || !planned.is_cacheable()
-            || !(is_simple || planned.context.pushdown.hash_joins)
-            || !has_only_cacheable_functions(&planned.plan)
-        {
+        if planned.large || !planned.is_cacheable() || !(is_simple || planned.context.pushdown.hash_joins) {
             return None;
         }
 
@@ -123,23 +121,28 @@ impl Planner {
         let planned =
             PlannedQuery { catalogs: Arc::clone(&catalogs), ..planned.bind_context(Arc::clone(&context)).ok()? };
 
+        let session_values = SessionValues::find(&planned.plan, values.len(), &context)?;
+        let values = [values, &session_values.evaluate(context.now_us, || Arc::clone(&catalogs))?].concat();
+        let plan = session_values.replace_calls(planned.plan.clone())?;
+        let original = bind_everywhere(session_values.replace_calls(original.clone())?, &values)?;
+
         // The values that an UPDATE assigns have parameters, which a cached plan cannot bind in a select list.
         let (outputs, plan, original) =
-            match (is_simple && context.has_write_target()).then(|| OutputList::split_off(&planned.plan)).flatten() {
-                Some((list, rest)) if list.compile(self, &planned, values).is_some() => {
-                    (Some(list), rest, OutputList::split_off(original)?.1)
+            match (is_simple && context.has_write_target()).then(|| OutputList::split_off(&plan)).flatten() {
+                Some((list, rest)) if list.compile(self, &planned, &values).is_some() => {
+                    (Some(list), rest, OutputList::split_off(&original)?.1)
                 }
-                _ => (None, planned.plan.clone(), original.clone()),
+                _ => (None, plan, original),
             };
+        if !has_only_cacheable_functions(&plan) {
+            return None;
+        }
 
         // An expression of parameters becomes a parameter of its own, so that a scan can take it as a bound.
         let state = self.states.for_execution(&planned.plan, &context, &catalogs);
         let (plan, derived) = derived::extract_parameters(plan, values.len()).ok()?;
-        let derived = if derived.is_empty() {
-            None
-        } else {
-            Some(CompiledExpressions::compile(derived, &DFSchema::empty(), &state, &context)?)
-        };
+        let compile = |derived| CompiledExpressions::compile(derived, &DFSchema::empty(), &state, &context);
+        let derived = if derived.is_empty() { None } else { Some(compile(derived)?) };
         let values = &append_derived(values, derived.as_ref())?;
 
         let optimized = Session::optimize(&state, &plan).and_then(number_scans).ok()?;
@@ -161,8 +164,9 @@ impl Planner {
         let has_operators = has_operators && is_expected(bind_plan(&optimized, values, &state).ok());
 
         // Steps take parameters anywhere, so they only need the types to have been coerced in the same way.
-        let bind_everywhere = || remove_type_marks(replace_with_values(plan.clone(), values).ok()?, values).ok();
-        if !has_operators && (small.is_none() || !is_expected(bind_everywhere().and_then(|plan| optimize(&plan)))) {
+        if !has_operators
+            && (small.is_none() || !is_expected(bind_everywhere(plan, values).and_then(|plan| optimize(&plan))))
+        {
             return None;
         }
 
@@ -177,10 +181,19 @@ impl Planner {
             scans,
             is_simple,
             time_offsets: Vec::new(),
+            session_values,
             derived,
             cache: Mutex::new(PhysicalPlanCache { plans: Vec::new(), disabled: false }),
         })
     }
+}
+
+/// Replaces all parameters of a plan with their values, without coercing it again.
+fn bind_everywhere(plan: LogicalPlan, values: &[ScalarValue]) -> Option<LogicalPlan> {
+    if !plan.any_node(|node| node.any_expr(|part| parameter_index(part).is_some())) {
+        return Some(plan);
+    }
+    remove_type_marks(replace_with_values(plan, values).ok()?, values).ok()
 }
 
 /// Returns whether the operators of an optimized plan can serve other values of its parameters.

@@ -1,12 +1,11 @@
 //! Turns expressions of parameters, such as `'host_' || $1`, into further parameters. A scan can then use them like the
 //! constants that they become in an ordinary plan.
 
-use std::sync::Arc;
-
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, try_cast};
 
 use crate::tables::filter::has_parameter;
@@ -35,8 +34,8 @@ pub(super) fn extract_parameters(plan: LogicalPlan, given: usize) -> Result<(Log
         ))))
     };
     let plan = plan.rewrite_nodes_up(|node| match node {
-        LogicalPlan::Filter(_) => {
-            let schema = Arc::clone(node.schema());
+        LogicalPlan::Filter(_) | LogicalPlan::Join(_) => {
+            let schema = merge_schema(&node.inputs());
             node.rewrite_exprs(|expr| {
                 expr.transform_down(|mut part| {
                     convert_integers(&mut part, &schema);

@@ -23,7 +23,7 @@ pub enum LiteralType {
     Number(DataType),
     /// The row count of LIMIT or OFFSET.
     Count,
-    /// A number in the new value of a column, with the type that its digits give it.
+    /// A number in any other place, with the type that its digits give it.
     Operand(PgType),
 }
 
@@ -51,7 +51,8 @@ impl LiteralType {
     }
 
     /// Returns the type of a number that stands by itself, unless it is long or has an exponent.
-    pub fn for_operand(digits: &str) -> Option<Self> {
+    pub fn for_operand(number: &str) -> Option<Self> {
+        let digits = number.strip_prefix('-').filter(|digits| digits.parse::<i32>().is_ok()).unwrap_or(number);
         let is_plain = digits.len() <= 18 && digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         is_plain.then(|| {
             Self::Operand(match digits.parse::<i32>() {

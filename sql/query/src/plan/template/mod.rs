@@ -7,8 +7,8 @@
 //! another time range or other value ranges.
 //!
 //! A template is verified rather than assumed to be equivalent to its query: binding the query's own values must yield
-//! the query's own plan. The functions in a template see a copy of the session's settings. Only functions that depend
-//! on no more session state than [`PlanContext::is_plan_compatible`] compares are allowed.
+//! the query's own plan. The functions in a template see a copy of the session's settings. Those that depend on more
+//! session state than [`PlanContext::is_plan_compatible`] compares must become parameters ([`SessionValues`]).
 //!
 //! Start reading at [`Planner::build_template`].
 
@@ -17,7 +17,7 @@ mod derived;
 pub mod literal_type;
 mod outputs;
 mod physical;
-pub mod relative_time;
+mod relative_time;
 
 use std::mem::Discriminant;
 use std::sync::Arc;
@@ -44,11 +44,13 @@ use super::runtime::inline;
 use super::runtime::query_state::QueryState;
 use super::runtime::tuning::{has_join, is_large_aggregation, tune_plan};
 use super::scans::{all_tables, bind_overlay, list_scans, map_tables};
+use super::session_values::SessionValues;
 use super::small::SmallPlan;
 use super::snapshots::QuerySnapshots;
 use super::{PlannedQuery, Planner, planning_error, with_deadline};
 use crate::tables::PlanContext;
 use crate::tables::filter::ScanPredicate;
+use crate::tables::system::catalog_context;
 use crate::tables::table::RelationTable;
 use crate::tree::{PlanTree, Tree};
 use outputs::OutputList;
@@ -76,7 +78,9 @@ pub struct PlanTemplate {
     outputs: Option<OutputList>,
     /// The distances from `now()` of the parameters after the client's, which the template supplies itself.
     time_offsets: Vec<i64>,
-    /// Computes the parameters after those.
+    /// The parameters after those.
+    session_values: SessionValues,
+    /// Computes the last parameters from all others.
     derived: Option<CompiledExpressions>,
     /// The physical plans that earlier executions have cached.
     cache: Mutex<PhysicalPlanCache>,
@@ -255,9 +259,12 @@ impl Planner {
 
         // Add the parameters that the template supplies itself. If any value does not suit the plan, give up: planning
         // from scratch then finds the right plan or the right error.
-        let values = &relative_time::append_values(values, &template.time_offsets, context.now_us);
+        let mut values = relative_time::append_values(values, &template.time_offsets, context.now_us);
+        let session = || catalog_context(&self.plane, &context.catalog, context);
+        let Some(session_values) = template.session_values.evaluate(context.now_us, session) else { return Ok(None) };
+        values.extend(session_values);
         let outputs = match &template.outputs {
-            Some(list) if let Some(compiled) = list.compile(self, &template.planned, values) => Some((list, compiled)),
+            Some(list) if let Some(compiled) = list.compile(self, &template.planned, &values) => Some((list, compiled)),
             Some(_) => return Ok(None),
             None => None,
         };
@@ -445,9 +452,15 @@ pub(crate) fn only_scan(plan: &LogicalPlan) -> Option<(Arc<dyn TableProvider>, V
     found.filter(|(table, _)| scans == 1 && table.is::<RelationTable>())
 }
 
-/// Returns the schemas of the tables that a plan reads, if all are stored tables.
-pub fn scanned_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
-    Some(list_scans(plan)?.iter().map(|(table, _)| table.schema()).collect())
+/// Returns the schemas of the tables, views and named subqueries that a plan reads, if all tables are stored ones.
+pub fn list_from_schemas(plan: &LogicalPlan) -> Option<Vec<SchemaRef>> {
+    let mut schemas: Vec<_> = list_scans(plan)?.iter().map(|(table, _)| table.schema()).collect();
+    let add_alias = |node: &LogicalPlan| {
+        schemas.extend(matches!(node, LogicalPlan::SubqueryAlias(_)).then(|| Arc::clone(node.schema().inner())));
+        Ok(TreeNodeRecursion::Continue)
+    };
+    plan.visit_nodes(add_alias).ok()?;
+    Some(schemas)
 }
 
 /// Returns whether a plan reads only plain tables.
@@ -462,10 +475,12 @@ pub(super) fn parameter_index(expr: &Expr) -> Option<usize> {
 }
 
 /// Appends the values of the derived parameters.
-fn append_derived(values: &[ScalarValue], derived: Option<&CompiledExpressions>) -> Option<Vec<ScalarValue>> {
-    let more =
-        derived.map_or(Some(Vec::new()), |derived| derived.evaluate_values(&|index| values.get(index).cloned()))?;
-    Some(values.iter().cloned().chain(more).collect())
+fn append_derived(mut values: Vec<ScalarValue>, derived: Option<&CompiledExpressions>) -> Option<Vec<ScalarValue>> {
+    if let Some(derived) = derived {
+        let more = derived.evaluate_values(&|index| values.get(index).cloned())?;
+        values.extend(more);
+    }
+    Some(values)
 }
 
 /// Substitutes `values` for the parameters of a plan. Then pushes limits down, which is possible only once they are

@@ -28,24 +28,7 @@ pub(crate) fn replace_with_parameters(query: &mut ast::Query, existing: usize, c
             }
         }
     });
-    if let ast::SetExpr::Select(select) = &mut *query.body
-        && context.has_write_target()
-    {
-        offsets.push(0);
-        replace_current_time(&mut select.projection, existing + offsets.len());
-    }
     offsets
-}
-
-/// Replaces `now()` and `current_timestamp` with the parameter of this number.
-pub fn replace_current_time(tree: &mut impl syntax::visit::VisitMut, number: usize) {
-    for_each_expr_mut(tree, |expr| {
-        if matches!(expr, Expr::Function(_))
-            && matches!(expr.to_string().to_ascii_lowercase().as_str(), "now()" | "current_timestamp")
-        {
-            *expr = Expr::value(ast::Value::Placeholder(format!("${number}")));
-        }
-    });
 }
 
 /// Returns `values`, followed by the values of the parameters with these offsets.
@@ -56,7 +39,7 @@ pub(crate) fn append_values(values: &[ScalarValue], offsets: &[i64], now_us: i64
 }
 
 /// Returns the microseconds by which `expr` is later than `now()`, if that is the same at all times.
-pub(crate) fn offset_from_now(expr: &Expr, context: &PlanContext) -> Option<i64> {
+fn offset_from_now(expr: &Expr, context: &PlanContext) -> Option<i64> {
     match expr {
         Expr::Nested(inner) => offset_from_now(inner, context),
         Expr::BinaryOp { left, op, right } => {
