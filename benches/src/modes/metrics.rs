@@ -107,6 +107,15 @@ async fn compare(scrapes: Scrapes, peer: &HttpPeer, arguments: &Arguments) -> Ve
         server.data_bytes() as f64 / samples,
         cpu::folder_bytes(peer.folder.path()) as f64 / samples,
     ));
+
+    // Each request of a device without a collector has one line.
+    let target = format!("/write?db={DATABASE}&u=collector&p=benchmark");
+    let mut costs_us = [0.0; 2];
+    for ((client, pid), cost_us) in [&http, &peer.http].into_iter().zip(pids).zip(&mut costs_us) {
+        let send = async || drop(client.request("POST", &target, b"door,id=7 v=1").await.expect("the line is stored"));
+        *cost_us = 1e3 * cpu::measure_ms(pid, arguments.instances, send).await;
+    }
+    rows.push(format_ratio("a request of one line, µs", costs_us[0], costs_us[1]));
     rows
 }
 
