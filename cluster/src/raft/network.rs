@@ -191,7 +191,7 @@ impl ReplicaConnection {
 
 /// Leaves out each append without entries that another follows at once. openraft announces every commit in an
 /// append of its own, which would double the messages of a client that writes one row at a time.
-fn merge_commits<S>(appends: S) -> BoxStream<'static, AppendEntriesRequest<Types>>
+pub(super) fn merge_commits<S>(appends: S) -> BoxStream<'static, AppendEntriesRequest<Types>>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {

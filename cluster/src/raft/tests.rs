@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use model::VgroupId;
 use model::options::FsyncPolicy;
 use openraft::errors::RPCError;
@@ -17,7 +18,7 @@ use storage::wal::{Position, Record, Wal, WalSettings};
 
 use super::log_store::LogStore;
 use super::machine::MachineAdapter;
-use super::network::{ConnectionFactory, ReceivedSnapshot};
+use super::network::{ConnectionFactory, ReceivedSnapshot, merge_commits};
 use super::snapshot_inbox::TemporaryDirectory;
 use super::snapshot_sender::SnapshotTransfers;
 use super::types::{Member, Types, Vote, log_id};
@@ -108,4 +109,19 @@ async fn purged_entries_end_replication_stream_but_not_heartbeats() {
     // Any message that is actually sent fails as unreachable.
     let sent = |error: &RPCError<Types>| matches!(error, RPCError::Unreachable(_));
     assert_eq!(results.iter().map(sent).collect::<Vec<_>>(), [false, true, true, true], "{results:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_is_announced_alone_only_if_no_entry_follows() {
+    let at = |index| log_id(Position { term: 3, node: 1, index });
+    let append = |commit, has_entry: bool| AppendEntriesRequest::<Types> {
+        vote: Vote::new(3, 1),
+        prev_log_id: Some(at(commit)),
+        leader_commit: Some(at(commit)),
+        entries: Vec::from_iter(has_entry.then(|| openraft::entry::RaftEntry::new_blank(at(commit + 1)))),
+    };
+    let appends = stream::iter([append(1, true), append(2, false), append(2, true), append(3, false)]);
+    let sent = merge_commits(appends.chain(stream::pending())).take(3);
+    let sent: Vec<_> = sent.map(|append| (append.leader_commit, append.entries.len())).collect().await;
+    assert_eq!(sent, [(Some(at(1)), 1), (Some(at(2)), 1), (Some(at(3)), 0)]);
 }
