@@ -47,7 +47,9 @@ impl NormalizedText {
     /// Splits a query into its literals and the remaining text, which is the plan cache key. Returns `None` unless it
     /// is a single, short SELECT without parameters.
     pub(crate) fn parse(text: &str, options: ParserOptions) -> Option<Self> {
-        if text.len() > TEXT_MAX || !is_query(text, options) || options.may_have_escapes(text) {
+        let verb = peek_token(Some(text).filter(|text| text.len() <= TEXT_MAX)?, options);
+        if !verb.eq_ignore_ascii_case("select") && !verb.eq_ignore_ascii_case("with") || options.may_have_escapes(text)
+        {
             return None;
         }
 
@@ -63,7 +65,11 @@ impl NormalizedText {
             match kind {
                 Fragment::String => normalized.extract_string(fragment, position),
                 Fragment::Number if normalized.at_token_start() && is_plain_number(fragment) => {
-                    normalized.add_literal(&[NUMBER_PLACEHOLDER], fragment, position);
+                    // A cast binds more tightly than a sign, which is then no part of the value.
+                    match fragment.strip_prefix('-').filter(|_| peek_token(rest, options) == ":") {
+                        Some(digits) => normalized.add_literal(&['-', NUMBER_PLACEHOLDER], digits, position + 1),
+                        None => normalized.add_literal(&[NUMBER_PLACEHOLDER], fragment, position),
+                    }
                 }
                 Fragment::Parameter => return None,
                 Fragment::Symbol if fragment == ";" && rest.trim().is_empty() => break,
@@ -102,11 +108,10 @@ impl NormalizedText {
     }
 }
 
-/// Returns whether the first word of a text is SELECT or WITH.
-fn is_query(mut text: &str, options: ParserOptions) -> bool {
+/// Returns the first fragment of a text that is neither a space nor a comment, or else nothing.
+fn peek_token(mut text: &str, options: ParserOptions) -> &str {
     let mut fragments = std::iter::from_fn(|| take_fragment(&mut text, options, false));
-    let first = fragments.find(|(kind, _)| !matches!(kind, Fragment::Space | Fragment::Comment));
-    first.is_some_and(|(_, word)| word.eq_ignore_ascii_case("select") || word.eq_ignore_ascii_case("with"))
+    fragments.find(|(kind, _)| !matches!(kind, Fragment::Space | Fragment::Comment)).map_or("", |(_, token)| token)
 }
 
 /// Returns the quote and the value of a string, unless it has a prefix or no end.
