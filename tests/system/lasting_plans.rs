@@ -160,6 +160,11 @@ async fn literals_that_vary_become_parameters() {
             r#"{"name":"k#","site":#}|t"#,
         ),
         ("UPDATE k SET site = CASE WHEN site < 0 THEN 0 ELSE greatest(#, 0) END WHERE name = 'k#' RETURNING site", "#"),
+        ("SELECT site, count(*) OVER () FROM k WHERE name IN ('k#', 'x') LIMIT 5", "#|1"),
+        (
+            "SELECT l.site FROM k, LATERAL (SELECT * FROM k o WHERE o.name = k.name ORDER BY site LIMIT 1) l WHERE k.name = 'k#'",
+            "#",
+        ),
         ("INSERT INTO log (n) SELECT site FROM k WHERE name = 'k#' RETURNING n", "#"),
         ("INSERT INTO log (n, day) VALUES ((SELECT site FROM k WHERE name = 'k#'), current_date) RETURNING n", "#"),
     ] {
@@ -174,14 +179,28 @@ async fn literals_keep_the_type_that_their_place_gives_them() {
     run_all(client, SETUP);
     run_all(client, "CREATE VIEW padded AS SELECT name::char(4) AS name FROM k; ALTER TABLE k ADD COLUMN tags TEXT[]");
     for (sql, executions) in [
-        ("SELECT count(*) FROM padded WHERE name = '#'", [("k1", "1"), ("k2 ", "1")]),
-        ("SELECT count(*) FROM (SELECT name::char(4) FROM k) s WHERE name = '#'", [("k1", "1"), ("k2 ", "1")]),
-        ("SELECT site, -site FROM k WHERE name IN ('k1', 'k2') ORDER BY # LIMIT 1", [("1", "1|-1"), ("2", "2|-2")]),
-        ("SELECT pg_typeof(site + #) FROM k WHERE name = 'k1'", [("1", "integer"), ("3000000000", "bigint")]),
-        ("SELECT site / # FROM k WHERE name = 'k9'", [("2", "4"), ("0", "22012")]),
-        ("UPDATE k SET tags = '{}'::text[] || '#' WHERE name = 'k1' RETURNING tags", [("{a}", "{a}"), ("{b}", "{b}")]),
+        ("SELECT count(*) FROM padded WHERE name = '#'", [("k1", "1"), ("x", "0"), ("k2 ", "1")]),
+        (
+            "SELECT count(*) FROM (SELECT name::char(4) FROM k) s WHERE name = '#'",
+            [("k1", "1"), ("x", "0"), ("k2 ", "1")],
+        ),
+        (
+            "SELECT site, -site FROM k WHERE name IN ('k1', 'k2') ORDER BY # LIMIT 1",
+            [("1", "1|-1"), ("3", "42P10"), ("2", "2|-2")],
+        ),
+        (
+            "SELECT pg_typeof(site + #) FROM k WHERE name = 'k1'",
+            [("1", "integer"), ("2", "integer"), ("3000000000", "bigint")],
+        ),
+        ("SELECT # ::bit(4)::int FROM k WHERE name = 'k1'", [("1", "1"), ("2", "2"), ("-2", "-2")]),
+        ("SELECT site / # FROM k WHERE name = 'k9'", [("2", "4"), ("3", "3"), ("0", "22012")]),
+        (
+            "UPDATE k SET tags = '{}'::text[] || '#' WHERE name = 'k1' RETURNING tags",
+            [("{a}", "{a}"), ("{b}", "{b}"), ("{}", "{}")],
+        ),
     ] {
-        for (literal, expected) in [0, 0, 0, 1, 1, 0, 1, 0, 1].map(|at| executions[at]) {
+        // The second literal shows that the place varies, and the third must not be taken for one like it.
+        for (literal, expected) in [0, 0, 0, 1, 1, 2, 0, 1, 2].map(|at| executions[at]) {
             assert_eq!(answer(client, &sql.replace('#', literal)), expected, "{sql} with {literal}");
         }
     }

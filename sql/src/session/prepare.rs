@@ -306,6 +306,7 @@ fn is_reusable(context: &StatementContext, statement: &Statement) -> bool {
         Statement::Query(_) | Statement::Begin { .. } | Statement::Commit { .. } => true,
         Statement::Insert(insert) => insert.targets.iter().all(|target| is_in_catalog(&target.table)),
         Statement::Modify(modification) => is_in_catalog(&modification.table.name),
+        Statement::Merge(merge) => is_in_catalog(&merge.table.name),
         Statement::Compound(compound) => {
             let mut steps = compound.common_tables.iter().map(|table| &table.statement).chain([&compound.body]);
             steps.all(|step| is_reusable(context, step))

@@ -83,7 +83,14 @@ const AGGREGATES: [&str; 6] = [
     "count(DISTINCT c.n)",
 ];
 const PAGES: [&str; 4] = ["", " LIMIT 3", " LIMIT #", " LIMIT 4 OFFSET #"];
-const OTHER_STATEMENTS: [&str; 24] = [
+const OTHER_STATEMENTS: [&str; 28] = [
+    "SELECT id, count(*) OVER (), rank() OVER (ORDER BY n DESC) FROM c WHERE p = # ORDER BY id LIMIT #",
+    "SELECT id, sum(n) OVER w, lag(note) OVER w FROM c WHERE p IN (#, #) WINDOW w AS (PARTITION BY flag ORDER BY id)
+        ORDER BY id",
+    "SELECT id, max(n) OVER (PARTITION BY p ORDER BY note), row_number() OVER (ORDER BY id DESC) + # FROM c
+        WHERE id IN (#, #, #, 11) ORDER BY id",
+    "SELECT p.id, l.ids FROM p LEFT JOIN LATERAL (SELECT json_agg(id ORDER BY id) AS ids
+        FROM (SELECT id FROM c WHERE c.p = p.id ORDER BY n, id LIMIT 2) s) l ON true WHERE p.g = # ORDER BY 1",
     "SELECT count(*) FROM (SELECT id, note AS name FROM c WHERE p = # AND note = @ ORDER BY id LIMIT #) s WHERE name > @",
     "WITH s AS (SELECT id, name FROM p WHERE g = #) SELECT s.id, n FROM s JOIN c ON c.id = s.id + # ORDER BY 1",
     "/* page */ SELECT #::bigint * 2, 'it''s ' || @",

@@ -25,8 +25,9 @@ use datafusion::optimizer::OptimizerConfig;
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::operator_statistics::StatisticsRegistry;
+use datafusion::physical_plan::{ExecutionPlan, WindowExpr};
+use datafusion::physical_planner::create_window_expr;
 use datafusion::prelude::SessionConfig;
 
 use crate::plan::coerce::distant_comparisons::compare_distant_times;
@@ -201,6 +202,11 @@ impl QueryState {
     /// Compiles an expression of an optimized plan as it is.
     pub(crate) fn compile_optimized(&self, expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         create_physical_expr(expr, schema, &self.props, &PhysicalPlanningContext::default())
+    }
+
+    /// Compiles a call of a window function in an optimized plan.
+    pub(crate) fn compile_window_call(&self, call: &Expr, schema: &DFSchema) -> Result<Arc<dyn WindowExpr>> {
+        create_window_expr(call, schema, &self.props, &PhysicalPlanningContext::default())
     }
 
     /// Returns the shared state that provides the functions and rules.

@@ -13,14 +13,19 @@ use datafusion::physical_expr::aggregate::AggregateExprBuilder;
 use super::group::{AggregateCall, Grouping};
 use super::join::Join;
 use super::lookup::Lookup;
+use super::window::Window;
 use super::{Count, SmallPlan, Sort, Step};
 use crate::plan::asof_join::has_asof_join;
-use crate::plan::compiled::CompiledExpressions;
+use crate::plan::compiled::{CompiledExpressions, is_unbounded};
 use crate::plan::runtime::query_state::QueryState;
-use crate::tree::{PlanTree, Tree, strip_aliases};
+use crate::tables::filter::has_parameter;
+use crate::tree::{PlanTree, Tree, has_subquery, strip_aliases};
 
 /// The most scans in a small plan. Each join is tried in two orders.
 const SCANS_MAX: usize = 8;
+/// The window functions whose result for a row takes no more memory than a row.
+const WINDOW_FUNCTIONS: [&str; 10] =
+    ["row_number", "rank", "dense_rank", "lag", "lead", "count", "sum", "avg", "min", "max"];
 
 impl SmallPlan {
     /// Compiles a plan that has `scans` scans. `values` are those of one execution.
@@ -34,7 +39,8 @@ impl SmallPlan {
             return None;
         }
         // Without keys, the planner can order a join by the sizes of its tables, and a vgroup can aggregate.
-        let needs_keys = scans > 1 || plan.any_node(|node| matches!(node, LogicalPlan::Aggregate(_)));
+        let needs_keys =
+            scans > 1 || plan.any_node(|node| matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)));
         let mut compiler = Compiler { state, values, needs_keys, subqueries: Vec::new() };
         let root = compiler.compile_node(plan, None)?;
         let schema = Arc::clone(plan.schema().inner());
@@ -80,6 +86,7 @@ impl Compiler<'_> {
                 fetch: limit.fetch.as_ref().map_or(Some(None), |fetch| self.compile_count(fetch).map(Some))?,
             },
             LogicalPlan::Aggregate(aggregate) => Step::Group(Box::new(self.compile_grouping(aggregate, probed)?)),
+            LogicalPlan::Window(window) => Step::Window(Box::new(self.compile_window(window)?)),
             LogicalPlan::Join(join) => Step::Join(Box::new(self.compile_join(join, probed)?)),
             LogicalPlan::Union(union) => {
                 Step::Union(union.inputs.iter().map(|input| self.compile_node(input, None)).collect::<Option<_>>()?)
@@ -169,6 +176,39 @@ impl Compiler<'_> {
         Some(AggregateCall { function, inputs, filter })
     }
 
+    fn compile_window(&mut self, window: &logical::Window) -> Option<Window> {
+        let schema = window.input.schema();
+        let read_keys = |expr: &Expr| {
+            let Expr::WindowFunction(call) = strip_aliases(expr) else { return None };
+            let is_plain = !has_parameter(expr) && !has_subquery(expr) && !is_unbounded(expr) && !call.params.distinct;
+            let partition = call.params.partition_by.iter().map(|key| key.clone().sort(true, false));
+            let keys: Vec<_> = partition.chain(call.params.order_by.iter().cloned()).collect();
+            (is_plain && WINDOW_FUNCTIONS.contains(&call.fun.name())).then_some((call.params.partition_by.len(), keys))
+        };
+        let mut all_keys = window.window_expr.iter().map(read_keys);
+        let first = all_keys.next()??;
+        let (_, keys) = all_keys.all(|other| other.as_ref() == Some(&first)).then_some(first)?;
+
+        let compile_call = |call: &Expr| self.state.compile_window_call(call, schema).ok();
+        Some(Window {
+            calls: window.window_expr.iter().map(compile_call).collect::<Option<_>>()?,
+            input: self.compile_node(&window.input, None)?,
+            input_schema: Arc::clone(schema.inner()),
+            keys: self.compile_keys(keys.iter().map(|key| &key.expr), schema)?,
+            options: keys.iter().map(to_sort_options).collect(),
+        })
+    }
+
+    /// Runs `compile`, and forgets the subqueries that it has found if it fails.
+    fn try_compile<T>(&mut self, compile: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        let known = self.subqueries.len();
+        let compiled = compile(self);
+        if compiled.is_none() {
+            self.subqueries.truncate(known);
+        }
+        compiled
+    }
+
     fn compile_join(&mut self, join: &logical::Join, probed: Option<usize>) -> Option<Join> {
         // An input may be narrowed to the keys of the other only if its rows need a partner.
         let candidates: &[usize] = match join.join_type {
@@ -178,12 +218,8 @@ impl Compiler<'_> {
             _ => return None,
         };
         let (first, probed_key, inputs) = candidates.iter().find_map(|first| {
-            let known = self.subqueries.len();
-            let compiled = self.compile_inputs(join, *first, probed);
-            if compiled.is_none() {
-                self.subqueries.truncate(known);
-            }
-            compiled.map(|(probed_key, inputs)| (*first, probed_key, inputs))
+            let (probed_key, inputs) = self.try_compile(|this| this.compile_inputs(join, *first, probed))?;
+            Some((*first, probed_key, inputs))
         })?;
 
         let keys = [
@@ -213,12 +249,8 @@ impl Compiler<'_> {
         let columns =
             second_keys.enumerate().filter_map(|(at, key)| Some((at, find_column(key, second_node.schema())?)));
         let (probed_key, second_step) = columns.map(Some).chain([None]).find_map(|probe| {
-            let known = self.subqueries.len();
-            let step = self.compile_node(second_node, probe.map(|(_, column)| column));
-            if step.is_none() {
-                self.subqueries.truncate(known);
-            }
-            Some((probe.map(|(key, _)| key), step?))
+            let step = self.try_compile(|this| this.compile_node(second_node, probe.map(|(_, column)| column)))?;
+            Some((probe.map(|(key, _)| key), step))
         })?;
 
         let mut steps = [first_step, second_step];

@@ -13,6 +13,7 @@ mod compile;
 mod group;
 mod join;
 mod lookup;
+mod window;
 
 use std::sync::Arc;
 
@@ -149,7 +150,7 @@ impl Rows {
     }
 }
 
-/// What the steps above need. A step may return other rows as well.
+/// The rows that the steps above need from a step. It may return others as well.
 #[derive(Clone, Copy, Default)]
 struct Demand<'a> {
     /// The values for which a join needs rows, in the column that it has chosen at compile time.
@@ -218,6 +219,7 @@ enum Step {
         fetch: Option<Count>,
     },
     Group(Box<group::Grouping>),
+    Window(Box<window::Window>),
     Join(Box<join::Join>),
     Union(Vec<Self>),
 }
@@ -250,6 +252,7 @@ impl Step {
                 Ok(input.run(execution, demand).await?.slice(skip, fetch))
             }),
             Self::Group(grouping) => Box::pin(grouping.run(execution, all_rows)),
+            Self::Window(window) => Box::pin(window.run(execution)),
             Self::Join(join) => Box::pin(join.run(execution, all_rows)),
             Self::Union(inputs) => Box::pin(async move {
                 let mut parts = Vec::new();
