@@ -34,7 +34,7 @@ pub(crate) mod semantics;
 mod serializable;
 mod series_parameters;
 pub mod session_values;
-mod shared_states;
+pub(crate) mod shared_states;
 mod sharing;
 mod small;
 mod snapshots;
@@ -703,31 +703,6 @@ fn declare_field(name: &str, pg: PgType) -> FieldRef {
     // The type shares its Arrow type with another one, so record its OID in the metadata.
     let oid = (syntax::pgtype::PG_OID.to_owned(), pg.oid.to_string());
     Arc::new(field.with_metadata([oid].into()))
-}
-
-pub(crate) fn register_functions(
-    state: &mut datafusion::execution::context::SessionState,
-) -> datafusion::common::Result<()> {
-    use datafusion::execution::FunctionRegistry;
-    for function in sql_functions::window::all()
-        .into_iter()
-        .chain(sql_functions::timeseries::scalar_functions())
-        .chain(sql_functions::row_key::functions())
-        .chain([sql_functions::pg::casts::enums::cast_function()])
-    {
-        state.register_udf(Arc::new(function))?;
-    }
-    for function in sql_functions::aggregate::all() {
-        state.register_udaf(Arc::new(function))?;
-    }
-    for function in sql_functions::timeseries::window_functions().into_iter().chain(sql_functions::streaming::all()) {
-        state.register_udwf(Arc::new(function))?;
-    }
-    state.register_udf(Arc::new(sql_functions::asof_marker::function()))?;
-    state.register_higher_order_function(Arc::clone(&semantics::shared_operands::binding::BIND_FUNCTION))?;
-    sql_functions::pg::register(state)?;
-    sql_functions::long_values::shorten_calls(state)?;
-    sql_functions::size_limit::limit_result_sizes(state)
 }
 
 /// Awaits `work`, and fails with a statement timeout if `deadline` passes first.

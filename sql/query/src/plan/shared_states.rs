@@ -9,6 +9,7 @@ use std::sync::Arc;
 use datafusion::catalog::Session;
 use datafusion::common::config::ConfigNonZeroUsize;
 use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::execution::FunctionRegistry;
 use datafusion::execution::context::{QueryPlanner, SessionState};
 use datafusion::execution::session_state::SessionStateBuilder;
 use datafusion::logical_expr::LogicalPlan;
@@ -19,6 +20,7 @@ use model::Result;
 use sql_context::memory::query_context::with_planning_pool;
 
 use super::runtime::query_state::QueryState;
+use super::semantics::shared_operands::binding::BIND_FUNCTION;
 use crate::plan::rule_order::{self, RuleSet, optimize_plan};
 use crate::plan::{asof_join, fill, sharing};
 use crate::tables::PlanContext;
@@ -108,7 +110,7 @@ impl SharedStates {
                 .with_optimizer_rules(rules.logical())
                 .with_physical_optimizer_rules(rules.physical(settings.memory_bytes))
                 .build();
-            crate::plan::register_functions(&mut state).map_err(from_datafusion)?;
+            register_functions(&mut state).map_err(from_datafusion)?;
             state.register_udtf(TIMESTAMP_SERIES, Arc::new(TimestampSeriesFunction));
             Ok(Arc::new(state))
         };
@@ -159,6 +161,29 @@ impl SharedStates {
         let passes = (shape.simple && !shape.has_limit).then_some(1);
         QueryState::new(shared, optimize_plan, context, catalogs, passes)
     }
+}
+
+/// Adds all our functions to a state.
+pub(crate) fn register_functions(state: &mut SessionState) -> datafusion::common::Result<()> {
+    for function in sql_functions::window::all()
+        .into_iter()
+        .chain(sql_functions::timeseries::scalar_functions())
+        .chain(sql_functions::row_key::functions())
+        .chain([sql_functions::pg::casts::enums::cast_function()])
+    {
+        state.register_udf(Arc::new(function))?;
+    }
+    for function in sql_functions::aggregate::all() {
+        state.register_udaf(Arc::new(function))?;
+    }
+    for function in sql_functions::timeseries::window_functions().into_iter().chain(sql_functions::streaming::all()) {
+        state.register_udwf(Arc::new(function))?;
+    }
+    state.register_udf(Arc::new(sql_functions::asof_marker::function()))?;
+    state.register_higher_order_function(Arc::clone(&BIND_FUNCTION))?;
+    sql_functions::pg::register(state)?;
+    sql_functions::long_values::shorten_calls(state)?;
+    sql_functions::size_limit::limit_result_sizes(state)
 }
 
 /// The properties of a plan that determine which optimizer rules it needs.

@@ -19,7 +19,7 @@ const PURE: &str = "acldefault currtid2 getdatabaseencoding pg_char_to_encoding 
 
 fn list_functions() -> HashMap<String, Arc<ScalarUDF>> {
     let mut state = SessionStateBuilder::new().with_default_features().build();
-    crate::plan::register_functions(&mut state).unwrap();
+    crate::plan::shared_states::register_functions(&mut state).unwrap();
     state.scalar_functions().clone()
 }
 
