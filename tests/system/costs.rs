@@ -18,19 +18,19 @@ const SCHEMA: &str = "CREATE STABLE m (ts timestamp, v int) TAGS (site varchar(8
 const QUERIES: [(&str, i64); 8] = [
     ("SELECT 1", 250),
     ("SELECT 'ok' UNION ALL SELECT 'too'", 300),
-    ("SELECT now(), $1", 4_000),
+    ("SELECT now(), $1", 300),
     ("SELECT n FROM p WHERE id = $1", 450),
-    ("SELECT ts, v FROM m WHERE site = 's' ORDER BY ts DESC LIMIT 1", 1_000),
-    ("SELECT site, time_bucket('1 minute', ts), max(v) FROM m GROUP BY 1, 2 ORDER BY 1, 2", 3_200),
+    ("SELECT ts, v FROM m WHERE site = 's' ORDER BY ts DESC LIMIT 1", 650),
+    ("SELECT site, time_bucket('1 minute', ts), max(v) FROM m GROUP BY 1, 2 ORDER BY 1, 2", 2_000),
     ("SELECT b.n FROM p a JOIN p b ON b.id = a.n WHERE a.id = $1", 750),
     ("SELECT n FROM p WHERE id = $1 FOR UPDATE", 800),
 ];
 
 /// These leave the number of rows unchanged. The statements of one line run in turn.
 const WRITES: [(&str, i64); 6] = [
-    ("INSERT INTO m (tbname, ts, v) VALUES ('d1', '2026-01-01', $1)", 600),
-    ("INSERT INTO m (tbname, site, ts, v) VALUES ('d1', 's', '2026-01-01', $1)", 800),
-    ("INSERT INTO d1 USING m TAGS ('s') VALUES ('2026-01-01', $1)", 800),
+    ("INSERT INTO m (tbname, ts, v) VALUES ('d1', '2026-01-01', $1)", 450),
+    ("INSERT INTO m (tbname, site, ts, v) VALUES ('d1', 's', '2026-01-01', $1)", 500),
+    ("INSERT INTO d1 USING m TAGS ('s') VALUES ('2026-01-01', $1)", 500),
     ("UPDATE p SET n = n + 1 WHERE id = $1", 850),
     ("INSERT INTO p VALUES ($1, 1) ON CONFLICT (id) DO UPDATE SET n = excluded.n + $1", 1_250),
     ("DELETE FROM p WHERE id = $1; INSERT INTO p VALUES ($1, 1)", 1_400),

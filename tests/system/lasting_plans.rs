@@ -162,7 +162,8 @@ async fn literals_that_vary_become_parameters() {
         ("UPDATE k SET site = CASE WHEN site < 0 THEN 0 ELSE greatest(#, 0) END WHERE name = 'k#' RETURNING site", "#"),
         ("SELECT site, count(*) OVER () FROM k WHERE name IN ('k#', 'x') LIMIT 5", "#|1"),
         (
-            "SELECT l.site FROM k, LATERAL (SELECT * FROM k o WHERE o.name = k.name ORDER BY site LIMIT 1) l WHERE k.name = 'k#'",
+            "SELECT l.site FROM k, LATERAL (SELECT * FROM k o WHERE o.name = k.name ORDER BY site LIMIT 1) l
+                WHERE k.name = 'k#'",
             "#",
         ),
         ("INSERT INTO log (n) SELECT site FROM k WHERE name = 'k#' RETURNING n", "#"),
@@ -178,6 +179,7 @@ async fn literals_keep_the_type_that_their_place_gives_them() {
     let client = &mut RawClient::connect(server.port, "postgres");
     run_all(client, SETUP);
     run_all(client, "CREATE VIEW padded AS SELECT name::char(4) AS name FROM k; ALTER TABLE k ADD COLUMN tags TEXT[]");
+    run_all(client, "ALTER TABLE k ADD COLUMN note TEXT");
     for (sql, executions) in [
         ("SELECT count(*) FROM padded WHERE name = '#'", [("k1", "1"), ("x", "0"), ("k2 ", "1")]),
         (
@@ -192,7 +194,13 @@ async fn literals_keep_the_type_that_their_place_gives_them() {
             "SELECT pg_typeof(site + #) FROM k WHERE name = 'k1'",
             [("1", "integer"), ("2", "integer"), ("3000000000", "bigint")],
         ),
-        ("SELECT # ::bit(4)::int FROM k WHERE name = 'k1'", [("1", "1"), ("2", "2"), ("-2", "-2")]),
+        ("SELECT # ::smallint FROM k WHERE name = 'k1'", [("1", "1"), ("2", "2"), ("-32768", "22003")]),
+        ("SELECT round(site, #::int) FROM k WHERE name = 'k1'", [("1", "1.0"), ("2", "1.00"), ("3", "1.000")]),
+        (
+            "UPDATE k SET note = round(site, #) WHERE name = 'k1' RETURNING note",
+            [("1", "1.0"), ("2", "1.00"), ("3", "1.000")],
+        ),
+        ("UPDATE k SET note = #::numeric WHERE name = 'k1' RETURNING note", [("1", "1"), ("2", "2"), ("3", "3")]),
         ("SELECT site / # FROM k WHERE name = 'k9'", [("2", "4"), ("3", "3"), ("0", "22012")]),
         (
             "UPDATE k SET tags = '{}'::text[] || '#' WHERE name = 'k1' RETURNING tags",
@@ -203,6 +211,23 @@ async fn literals_keep_the_type_that_their_place_gives_them() {
         for (literal, expected) in [0, 0, 0, 1, 1, 2, 0, 1, 2].map(|at| executions[at]) {
             assert_eq!(answer(client, &sql.replace('#', literal)), expected, "{sql} with {literal}");
         }
+    }
+}
+
+#[tokio::test]
+async fn parameters_give_numerics_their_scale() {
+    let server = Server::start_temporary(&Options::default()).await;
+    let client = &mut RawClient::connect(server.port, "postgres");
+    run_all(client, SETUP);
+    for (parameter, output, argument, expected) in [
+        ("(int)", "round(site, $1)", "3", "1.000"),
+        ("(int)", "$1::numeric", "3", "3"),
+        ("(text)", "$1::numeric", "'1.123456789012'", "1.123456789012"),
+        ("(float8)", "$1::decimal + site", "0.123456789012", "1.123456789012"),
+        ("", "$1::numeric, pg_typeof($1)", "1.50", "1.50|numeric"),
+    ] {
+        run_all(client, &format!("DEALLOCATE ALL; PREPARE q {parameter} AS SELECT {output} FROM k WHERE name = 'k1'"));
+        (0..5).for_each(|_| assert_eq!(answer(client, &format!("EXECUTE q ({argument})")), expected, "{output}"));
     }
 }
 

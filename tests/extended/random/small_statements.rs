@@ -52,10 +52,10 @@ const PARENT_TESTS: [&str; 10] = [
     "p.id NOT IN (SELECT n FROM c WHERE c.p = #)",
 ];
 const PARENT_OUTPUTS: [&str; 14] = [
-    "p.day < current_date, now() > p.day + #, current_setting('app.tenant') || @",
+    "p.day < current_date, now() > p.day + #::int, current_setting('app.tenant') || @",
     "p.day::text, (p.f / 3)::text, concat(p.day, #)",
     "row_to_json(p.*), -#",
-    "round(p.price / 3, #), left(p.name, #), p.g = ANY (ARRAY[#, #])",
+    "round(p.price / 3, #::int % 6), left(p.name, #::int), p.g = ANY (ARRAY[#, #])",
     "p.name, p.price",
     "upper(p.name), p.day + 1",
     "p.price * #, p.f",
@@ -83,7 +83,9 @@ const AGGREGATES: [&str; 6] = [
     "count(DISTINCT c.n)",
 ];
 const PAGES: [&str; 4] = ["", " LIMIT 3", " LIMIT #", " LIMIT 4 OFFSET #"];
-const OTHER_STATEMENTS: [&str; 28] = [
+const OTHER_STATEMENTS: [&str; 29] = [
+    "UPDATE p SET price = round(price / 3, #::int % 6) + #, name = left(name || @, #::int),
+        day = day + #::int WHERE id = # RETURNING price, name, day",
     "SELECT id, count(*) OVER (), rank() OVER (ORDER BY n DESC) FROM c WHERE p = # ORDER BY id LIMIT #",
     "SELECT id, sum(n) OVER w, lag(note) OVER w FROM c WHERE p IN (#, #) WINDOW w AS (PARTITION BY flag ORDER BY id)
         ORDER BY id",
@@ -91,7 +93,8 @@ const OTHER_STATEMENTS: [&str; 28] = [
         WHERE id IN (#, #, #, 11) ORDER BY id",
     "SELECT p.id, l.ids FROM p LEFT JOIN LATERAL (SELECT json_agg(id ORDER BY id) AS ids
         FROM (SELECT id FROM c WHERE c.p = p.id ORDER BY n, id LIMIT 2) s) l ON true WHERE p.g = # ORDER BY 1",
-    "SELECT count(*) FROM (SELECT id, note AS name FROM c WHERE p = # AND note = @ ORDER BY id LIMIT #) s WHERE name > @",
+    "SELECT count(*) FROM (SELECT id, note AS name FROM c WHERE p = # AND note = @ ORDER BY id LIMIT #) s
+        WHERE name > @",
     "WITH s AS (SELECT id, name FROM p WHERE g = #) SELECT s.id, n FROM s JOIN c ON c.id = s.id + # ORDER BY 1",
     "/* page */ SELECT #::bigint * 2, 'it''s ' || @",
     "UPDATE c SET n = CASE WHEN n > # THEN n - # ELSE greatest(#, 1) END WHERE id = # RETURNING n",

@@ -18,11 +18,6 @@ pub(super) fn rewrite(inner: &mut Expr, data_type: &mut DataType) -> Option<Expr
 
     rewrite_bit_cast(inner, data_type);
     if let Some((precision, scale)) = numeric_modifiers(data_type) {
-        // Keep the cast, because it determines the type of the parameter.
-        if is_placeholder(inner) && precision.is_none() {
-            *data_type = DataType::Numeric(ExactNumberInfo::None);
-            return None;
-        }
         let modifier = [precision, scale].into_iter().flatten().map(syntax::build::number);
         return Some(call("pg_numeric", std::iter::once(take(inner)).chain(modifier).collect()));
     }

@@ -176,7 +176,11 @@ fn turn_parameters_into_columns(
         };
         // The scale of a numeric follows from a literal's digits, and shows in text.
         let may_show_scale = has_parameter(&expr) && has_type(DataType::is_decimal) && has_type(DataType::is_string);
-        if !is_shareable(&expr, input) || is_unbounded(&expr) || may_show_scale {
+        if !is_shareable(&expr, input)
+            || is_unbounded(&expr)
+            || may_show_scale
+            || takes_scale_from_parameter(&expr, input)
+        {
             return None;
         }
 
@@ -192,6 +196,16 @@ fn turn_parameters_into_columns(
     }
     let schema = input.join(&DFSchema::try_from(Schema::new(fields)).ok()?).ok()?;
     Some((items, Arc::new(schema), parameters))
+}
+
+/// Returns whether `expr` rounds a numeric to a number of digits that has a parameter. Its value decides the type.
+fn takes_scale_from_parameter(expr: &Expr, input: &DFSchema) -> bool {
+    let matches = |part: &Expr| {
+        let Expr::ScalarFunction(call) = part else { return Ok(false) };
+        let has_digits = matches!(call.name(), "round" | "trunc") && call.args.get(1).is_some_and(has_parameter);
+        Ok(has_digits && part.get_type(input)?.is_decimal())
+    };
+    expr.exists(matches).unwrap_or(true)
 }
 
 /// Returns false for `now`, ticks and nanoseconds, which only the planner understands.

@@ -341,14 +341,17 @@ impl VisitorMut for VaryingLiterals<'_, '_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        use ast::DataType::{Date, JSONB, Timestamp, Uuid};
+        use ast::DataType::{BigInt, Date, Int, Int2, Int4, Int8, Integer, JSONB, SmallInt, Timestamp, Uuid};
         let operands: Vec<&mut Expr> = match expr {
-            Expr::Cast { expr, data_type, .. } => {
-                if matches!(data_type, Timestamp(..) | Date | Uuid | JSONB) {
-                    self.replace_text(expr);
-                }
-                vec![expr]
+            Expr::Cast { expr, data_type: Timestamp(..) | Date | Uuid | JSONB, .. } => {
+                self.replace_text(expr);
+                Vec::new()
             }
+            Expr::Cast {
+                expr,
+                data_type: SmallInt(_) | Int2(_) | Int(_) | Int4(_) | Integer(_) | BigInt(_) | Int8(_),
+                ..
+            } => vec![expr],
             Expr::BinaryOp { left, op, right } => {
                 // Beside an array, a text would be an element. The values of SET are not compared with the original.
                 if *op == BinaryOperator::StringConcat && !self.parameterizer.context.has_write_target() {
